@@ -1,4 +1,4 @@
-//! Tells the binary its commit, and whether it is an optimized build.
+//! Passes the Git commit and the optimization status to the binary.
 //!
 //! Invariant: only files that exist are watched, because Cargo reruns a script on every build if one is missing.
 

@@ -167,7 +167,7 @@ async function load(sql) {
   const dialog = page.getByRole('dialog');
   await click('Split what is hot', now);
   await click('Run', dialog);
-  await sees('whose rows SALT KEY can spread', dialog);
+  await sees('whose rows can be spread with SALT KEY', dialog);
   await click('Close', dialog);
   await click('Salt a key', now);
   await dialog.getByRole('textbox').fill(HOSTILE);

@@ -59,7 +59,7 @@ def check(protocol):
             said = server.communicate()[1]
     assert entry[2]["data"] == data and abs(entry[1] - datetime.datetime.now().timestamp()) < 300, entry
     assert [message for message, *_ in taken.queue if message in ("ready", "stopped")] == ["stopped"], taken.queue
-    assert said.count("the log does not reach") == 1 and "p%40ss" not in said, said
+    assert said.count("could not send the log") == 1 and "p%40ss" not in said, said
 
 
 check(otlp)

@@ -1,4 +1,4 @@
-//! Requests to one HTTP server, over TLS where its URL says so. Each has a connection of its own.
+//! A minimal HTTP client for one server, with TLS for `https` URLs. Each request uses its own connection.
 
 use atoll_http::{Body, Connection};
 use atoll_tls as tls;
@@ -16,7 +16,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use url::{Position, Url};
 
-/// A server.
+/// An HTTP server's address and TLS settings.
 #[derive(Clone)]
 pub(crate) struct Origin {
     host: String,
@@ -25,7 +25,7 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// That of a URL, whose parameter `sslrootcert` may name a file of authorities.
+    /// Returns the origin of a URL. Its `sslrootcert` parameter may name a file of CA certificates.
     pub(crate) fn of(url: &Url) -> Result<Origin, String> {
         let roots = url.query_pairs().find(|(name, _)| name == "sslrootcert").map(|(_, file)| file);
         Ok(Origin {
@@ -35,7 +35,7 @@ impl Origin {
         })
     }
 
-    /// Sends a request for one of its URLs, and waits for the head of the answer, however long that takes.
+    /// Sends a request for `url` and waits for the response head, without a timeout.
     pub(crate) async fn send(&self, head: Builder, url: &Url, body: Bytes) -> io::Result<Response<Incoming>> {
         let authority = &url[Position::BeforeHost..Position::AfterPort];
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
@@ -55,7 +55,7 @@ fn connector(roots: Option<&str>) -> Result<TlsConnector, String> {
     Ok(TlsConnector::from(Arc::new(tls_config(roots)?)))
 }
 
-/// Verifies servers with the certificate authorities in the file `roots`, or else with the public ones.
+/// Builds a TLS configuration that trusts the CAs in the file `roots`, or else the public ones.
 pub(crate) fn tls_config(roots: Option<&str>) -> Result<ClientConfig, String> {
     let authorities = match roots {
         Some(file) => tls::roots(Path::new(file))?,

@@ -1,6 +1,6 @@
-//! Implementations of Atoll's ports: the places where rows and objects live, and the ways between nodes.
+//! Implementations of Atoll's ports: sites, object stores and other services, and the transport between nodes.
 //!
-//! Invariant: nothing here decides anything that the port's contract leaves open; an adapter translates.
+//! Invariant: adapters only translate. They make no decisions that a port's contract leaves open.
 
 mod http;
 mod kafka;

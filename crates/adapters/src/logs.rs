@@ -1,6 +1,7 @@
-//! Where log entries are read: a collector that takes OTLP over HTTP as JSON, or the bulk interface of Elasticsearch and OpenSearch.
+//! Exports log entries to an OTLP collector (JSON over HTTP) or to the bulk API of Elasticsearch or OpenSearch.
 //!
-//! Invariant: no message repeats the URL, which may hold a password. An entry that is sent to Elasticsearch twice is there once.
+//! Invariants: messages never include the URL, which may contain a password. Sending an entry to Elasticsearch twice
+//! stores it once.
 
 use crate::http::Origin;
 use atoll_model::{SqlType, Value as SqlValue, text};
@@ -14,40 +15,40 @@ use std::time::Duration;
 use tracing::Level;
 use url::Url;
 
-/// How long a request may take.
+/// The timeout of a request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Bytes of an answer at most.
+/// The maximum size of a response, in bytes.
 const ANSWER: usize = 4 << 20;
 
 /// The longest `Retry-After` that is honoured, so that one wrong response cannot stop the log for long.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
-/// One entry of the log.
+/// A log entry.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// No other entry of any process has the same.
+    /// An ID that is unique across all processes.
     pub id: u128,
     /// Microseconds since 1970.
     pub time: i64,
-    /// How much it matters.
+    /// The severity.
     pub level: Level,
-    /// The module that has written it.
+    /// The module that logged the entry.
     pub target: &'static str,
-    /// What it says.
+    /// The message.
     pub message: String,
-    /// All are texts: an index refuses a field that is a number in one entry and a text in the next.
+    /// Structured fields. All values are strings, because an index rejects a field whose type varies between entries.
     pub fields: Vec<(&'static str, String)>,
 }
 
-/// Why entries have not arrived.
+/// The reason why entries were not delivered.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Undelivered {
-    /// They may be sent again.
+    /// A transient failure. The entries may be sent again.
     ForNow(String),
     /// The entries may be sent again after the delay that the server gave in `Retry-After`.
     Throttled(Duration, String),
-    /// So many are refused for good; the others have arrived.
+    /// This many entries were permanently rejected. The others were delivered.
     Refused(usize, String),
 }
 
@@ -57,27 +58,28 @@ enum Protocol {
     Elasticsearch,
 }
 
-/// A server that takes entries.
+/// A server that receives log entries.
 pub struct Collector {
     protocol: Protocol,
     origin: Origin,
     url: Url,
     authorization: Option<String>,
-    /// What this process is called there.
+    /// The instance name under which this process reports.
     instance: String,
 }
 
 impl Collector {
-    /// The one at `otlp+http[s]://[user:password@]host:port[/path]` or `elasticsearch+http[s]://[user:password@]host:port[/index]`.
+    /// Creates a collector for `otlp+http[s]://[user:password@]host:port[/path]` or
+    /// `elasticsearch+http[s]://[user:password@]host:port[/index]`.
     ///
     /// # Errors
-    /// What is wrong with the URL.
+    /// A message that describes the problem with the URL.
     pub fn open(url: &str, instance: String) -> Result<Collector, String> {
         let is_http = |(_, rest): &(&str, &str)| rest.starts_with("http://") || rest.starts_with("https://");
         let (protocol, url) = match url.split_once('+').filter(is_http) {
             Some(("otlp", url)) => (Protocol::Otlp, url),
             Some(("elasticsearch", url)) => (Protocol::Elasticsearch, url),
-            _ => return Err("it begins with otlp+http://, elasticsearch+http:// or the same with https".into()),
+            _ => return Err("URL must begin with otlp+http://, elasticsearch+http:// or their https forms".into()),
         };
         let mut url = Url::parse(url).map_err(|error| error.to_string())?;
         let origin = Origin::of(&url)?;
@@ -97,7 +99,7 @@ impl Collector {
     /// Sends entries in one request.
     ///
     /// # Errors
-    /// Not all have arrived.
+    /// Fails if any entry was not delivered.
     pub async fn send(&self, entries: &[Entry]) -> Result<(), Undelivered> {
         let (media_type, body) = match self.protocol {
             Protocol::Otlp => ("application/json", self.otlp(entries).to_string()),
@@ -112,7 +114,7 @@ impl Collector {
                 self.origin.send(head, &self.url, body.into()).await.map_err(|e| e.to_string())?.into_parts();
             Ok((head, Limited::new(body, ANSWER).collect().await.map_err(|e| e.to_string())?.to_bytes()))
         };
-        let answer = tokio::time::timeout(PATIENCE, exchange).await.unwrap_or_else(|_| Err("no answer in time".into()));
+        let answer = tokio::time::timeout(PATIENCE, exchange).await.unwrap_or_else(|_| Err("request timed out".into()));
         let (head, body) = answer.map_err(Undelivered::ForNow)?;
         let delay =
             head.headers.get(header::RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?, Utc::now()));
@@ -141,7 +143,8 @@ impl Collector {
         }]})
     }
 
-    /// Two lines, with the names of the Elastic Common Schema. `create` is the one action that data streams take, too.
+    /// Formats an entry as two bulk API lines with Elastic Common Schema field names. `create` is the only action that
+    /// data streams also accept.
     fn bulk(&self, entry: &Entry) -> String {
         let time = text::to_text(&SqlType::Timestamp(None), &SqlValue::Timestamp(entry.time)).replace(' ', "T") + "Z";
         let labels: Map<_, _> =
@@ -166,11 +169,11 @@ fn retry_after(value: &str, now: DateTime<Utc>) -> Option<Duration> {
     Some(delay.min(MAX_RETRY_AFTER))
 }
 
-/// What an answer says of so many entries. Both protocols answer 200 when they have refused some.
+/// Interprets the response to a request with `entries` entries. Both protocols return 200 even if they rejected some.
 fn outcome(status: StatusCode, answer: &Value, entries: usize) -> Result<(), Undelivered> {
     let passes = |status: u64| matches!(status, 408 | 429 | 502..=504);
     if !status.is_success() {
-        let why = format!("it answers {status}");
+        let why = format!("server responded with {status}");
         return Err(if passes(status.as_u16().into()) {
             Undelivered::ForNow(why)
         } else {
@@ -178,7 +181,7 @@ fn outcome(status: StatusCode, answer: &Value, entries: usize) -> Result<(), Und
         });
     }
     let items = answer["items"].as_array().into_iter().flatten().map(|item| &item["create"]);
-    // 409: it came with an earlier attempt.
+    // 409 means that an earlier attempt delivered the entry.
     let failed: Vec<&Value> = items.filter(|item| item["error"].is_object() && item["status"] != 409).collect();
     if let Some(item) = failed.iter().find(|item| item["status"].as_u64().is_some_and(passes)) {
         return Err(Undelivered::ForNow(item["error"]["type"].to_string()));
@@ -187,7 +190,7 @@ fn outcome(status: StatusCode, answer: &Value, entries: usize) -> Result<(), Und
         return Err(Undelivered::Refused(failed.len(), item["error"]["reason"].to_string()));
     }
     let partial = &answer["partialSuccess"];
-    // A number of 64 bits, which may stand in quotes.
+    // A 64-bit integer, which may be encoded as a JSON string.
     match partial["rejectedLogRecords"].to_string().trim_matches('"').parse() {
         Ok(rejected @ 1..) => Err(Undelivered::Refused(entries.min(rejected), partial["errorMessage"].to_string())),
         _ => Ok(()),

@@ -1,15 +1,16 @@
-//! One of something for each event loop.
+//! Per-event-loop values.
 //!
-//! Connections of clients have threads of their own, each with an event loop, where a statement by key runs to its end if nothing that it needs belongs to another thread: to wake that costs more
-//! than such a statement does. So connections to other nodes are there once for each event loop, and once more for all tasks of the runtime whose threads share
-//! their work.
+//! Client connections run on dedicated threads, each with its own event loop. A key lookup completes there without
+//! involving other threads, as long as it needs nothing that they own. Waking another thread would cost more than the
+//! statement itself. Connections to other nodes therefore exist once per event loop, plus once for all tasks of the
+//! multi-threaded runtime.
 
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::thread::ThreadId;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// As many of something as there are event loops that have asked for it. They are kept: threads of this process do not come and go.
+/// One lazily created value per event loop. Values are never removed, because the process's threads are long-lived.
 #[derive(Debug)]
 pub(crate) struct Nearby<T>(RwLock<Vec<(Option<ThreadId>, Arc<T>)>>);
 
@@ -20,14 +21,14 @@ impl<T> Default for Nearby<T> {
 }
 
 impl<T: Default> Nearby<T> {
-    /// That of the event loop on which this is called.
+    /// Returns the current event loop's value.
     pub(crate) fn get(&self) -> Arc<T> {
         self.get_or(T::default)
     }
 }
 
 impl<T> Nearby<T> {
-    /// That of the event loop on which this is called, which `make` makes if there is none yet.
+    /// Returns the current event loop's value, creating it with `make` if necessary.
     pub(crate) fn get_or(&self, make: impl FnOnce() -> T) -> Arc<T> {
         let here = event_loop();
         let find = |all: &[(_, Arc<T>)]| all.iter().find(|(of, _)| *of == here).map(|(_, one)| one.clone());
@@ -42,13 +43,13 @@ impl<T> Nearby<T> {
         })
     }
 
-    /// Those of all event loops.
+    /// Returns the values of all event loops.
     pub(crate) fn all(&self) -> Vec<Arc<T>> {
         self.0.read().iter().map(|(_, one)| one.clone()).collect()
     }
 }
 
-/// The thread whose event loop runs the current task; `None`: it may run on any.
+/// Returns the thread whose event loop runs the current task, or `None` if the task can run on any thread.
 pub(crate) fn event_loop() -> Option<ThreadId> {
     let runtime = Handle::try_current().ok()?;
     (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(|| std::thread::current().id())
@@ -69,7 +70,8 @@ mod tests {
             Ok::<_, std::io::Error>(event_loop.block_on(async { [nearby.get(), nearby.get()] }))
         };
         let here = own(&nearby)?;
-        let there = std::thread::scope(|scope| scope.spawn(|| own(&nearby)).join().expect("it does not panic"))?;
+        let there =
+            std::thread::scope(|scope| scope.spawn(|| own(&nearby)).join().expect("the thread should not panic"))?;
         assert!(Arc::ptr_eq(&here[0], &here[1]) && Arc::ptr_eq(&there[0], &there[1]));
         assert!(!Arc::ptr_eq(&here[0], &there[0]) && !Arc::ptr_eq(&here[0], &shared));
         assert!(Arc::ptr_eq(&shared, &workers.block_on(async { nearby.get() })));

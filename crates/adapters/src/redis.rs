@@ -1,6 +1,7 @@
-//! A cache at Redis or Valkey: GET, and SET with a time to live.
+//! A result cache on a Redis or Valkey server, using GET and SET with a time to live.
 //!
-//! Invariant: no query waits for it longer than [`PATIENCE`]. After a failure it is not asked until a task in the background has connected again.
+//! Invariant: no cache request delays a query for longer than [`PATIENCE`]. After a failure, the cache is bypassed
+//! until a background task has reconnected.
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Site};
@@ -11,17 +12,17 @@ use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, RedisError};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long an answer may take.
+/// The timeout of a command.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// How long connecting may take, and how often it is tried.
+/// The connection timeout, which is also the minimum interval between connection attempts.
 const CONNECTING: Duration = Duration::from_secs(2);
 
-/// A client of one server.
+/// A client for one Redis server.
 #[derive(Clone)]
 pub(crate) struct Redis {
     site: String,
-    /// What keys begin with: others may use the server, too.
+    /// The prefix of all keys. Other applications may share the server.
     prefix: String,
     client: Client,
     link: Arc<Mutex<Link>>,
@@ -34,14 +35,16 @@ struct Link {
 }
 
 impl Redis {
+    /// Creates the client of a site without connecting.
+    ///
     /// # Errors
-    /// `InvalidParameterValue`.
+    /// `InvalidParameterValue` if the `url` option is invalid.
     pub(crate) fn open(site: &Site) -> Result<Redis> {
         let option = |name: &str| site.options.get(name).cloned().unwrap_or_default();
-        // The library's reason may repeat the password.
+        // Discard the library's error, which may contain the password.
         let client = Client::open(option("url")).map_err(|_| {
-            Error::new(ErrorKind::InvalidParameterValue, "site option \"url\" is no address of a Redis server")
-                .hint("redis://[[user]:password@]host[:port][/database], or rediss:// for TLS")
+            Error::new(ErrorKind::InvalidParameterValue, "site option \"url\" is not a valid Redis URL")
+                .hint("Use redis://[[user]:password@]host[:port][/database], or rediss:// for TLS.")
         })?;
         Ok(Redis { site: site.name.clone(), prefix: option("prefix"), client, link: Arc::default() })
     }
@@ -49,7 +52,7 @@ impl Redis {
     async fn connect(&self) -> std::result::Result<(), RedisError> {
         let config = AsyncConnectionConfig::new().set_connection_timeout(Some(CONNECTING));
         let mut connection = self.client.get_multiplexed_async_connection_with_config(&config).await?;
-        // A password that is missing shows only now.
+        // A missing password is only detected by the first command.
         redis::cmd("PING").exec_async(&mut connection).await?;
         self.link.lock().connection = Some(connection);
         Ok(())
@@ -62,7 +65,7 @@ impl Redis {
             let this = self.clone();
             tokio::spawn(async move {
                 if let Err(error) = this.connect().await {
-                    tracing::debug!(site = this.site, %error, "the cache is still away");
+                    tracing::debug!(site = this.site, %error, "could not reconnect to cache server");
                 }
             });
         }
@@ -72,13 +75,17 @@ impl Redis {
     async fn ask<T: FromRedisValue>(&self, command: &Cmd) -> Option<T> {
         let error = match tokio::time::timeout(PATIENCE, command.query_async(&mut self.connection()?)).await {
             Ok(Ok(answer)) => return Some(answer),
-            // One that is full still has what it had.
+            // A server that is out of memory still serves its existing entries, so keep the connection.
             Ok(Err(error)) if error.code() == Some("OOM") => return None,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer in time".to_owned(),
+            Err(_) => "request timed out".to_owned(),
         };
         if self.link.lock().connection.take().is_some() {
-            tracing::warn!(site = self.site, error, "queries run without the cache until it answers again");
+            tracing::warn!(
+                site = self.site,
+                error,
+                "cache server is unavailable; bypassing the cache until it reconnects"
+            );
         }
         None
     }

@@ -1,6 +1,7 @@
-//! The services of a process.
+//! The clients of external services, shared by the whole process.
 //!
-//! Invariant: a site has one client, which was made with the options that it is asked for with.
+//! Invariant: there is at most one cached client for each site. It is replaced when it is requested with different
+//! options.
 
 use crate::kafka::Kafka;
 use crate::objects::files::Files;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 
 type Open<T> = Mutex<Vec<(Site, Arc<T>)>>;
 
-/// Clients of Kafka, Redis and S3, and files for blobs that have no site.
+/// Caches Kafka, Redis and S3 clients, and provides file storage for blobs that have no site.
 pub struct Clients {
     files: PathBuf,
     brokers: Open<Kafka>,
@@ -25,7 +26,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// None yet. Blobs without a site are files in this directory.
+    /// Creates an empty client cache. Blobs without a site are stored in the directory `files`.
     pub fn new(files: PathBuf) -> Self {
         Clients { files, brokers: Mutex::default(), caches: Mutex::default(), buckets: Mutex::default() }
     }

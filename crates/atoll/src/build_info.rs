@@ -1,7 +1,7 @@
-//! What the build script found out about this build.
+//! Build information from the build script.
 
 /// `VERSION (COMMIT)`, or the version alone if the commit is unknown.
 pub const VERSION: &str = env!("VERSION_WITH_COMMIT");
 
-/// Whether the profile is `release` or inherits from it.
+/// True if the profile is `release` or inherits from it.
 pub const IS_OPTIMIZED: bool = cfg!(optimized);

@@ -1,4 +1,4 @@
-//! `atoll cert`: certificates by which the nodes of a cluster know each other.
+//! `atoll cert`: creates the certificates that cluster nodes use to authenticate each other.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,24 +12,24 @@ use atoll_cli::term;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Flags of `atoll cert`.
+/// Arguments of `atoll cert`.
 #[derive(Args, Debug)]
 pub struct CertArgs {
-    /// The node's number
+    /// The node's ID
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u16).range(1..))]
     node: u16,
-    /// The names and IP addresses by which the other nodes reach it
+    /// The host names and IP addresses that other nodes use to reach this node
     #[arg(value_name = "HOST", default_values_t = ["localhost".to_owned(), "127.0.0.1".to_owned()])]
     hosts: Vec<String>,
-    /// The directory with the cluster's authority; one is made if there is none
+    /// The directory of the cluster's certificate authority, which is created if it does not exist
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
-    /// For how many days the certificate holds
+    /// The certificate's validity period in days
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
 }
 
-/// Makes the certificate of a node, and the authority before the first.
+/// Issues a node certificate, creating the certificate authority first if necessary.
 pub fn run(args: &CertArgs) -> ExitCode {
     let made = || {
         let authority = Authority::in_directory(&args.dir, DAY * 3650)?;
@@ -39,7 +39,7 @@ pub fn run(args: &CertArgs) -> ExitCode {
         Ok((certificate, key)) => {
             let ca = args.dir.join("ca.pem");
             term::say(format_args!(
-                "Node {} of the cluster is started with\n  --cluster-ca {} --cluster-cert {} --cluster-key {}",
+                "Start node {} with\n  --cluster-ca {} --cluster-cert {} --cluster-key {}",
                 args.node,
                 ca.display(),
                 certificate.display(),

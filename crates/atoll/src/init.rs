@@ -19,10 +19,10 @@ use atoll_server::wiring::{self, StartError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the nodes may take to join after the founding, however little is left of `--wait`.
+/// How long the nodes may take to join after the cluster is founded, regardless of `--wait`.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Flags of `atoll init`.
+/// Arguments of `atoll init`.
 #[derive(Args, Debug)]
 pub struct InitArgs {
     /// Wait this long for all nodes of the join list to respond
@@ -56,7 +56,7 @@ pub async fn run(args: InitArgs) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    // The exit code tells the result even if standard output is closed.
+    // The exit code reports the result even if standard output is closed.
     let _ = writeln!(io::stdout(), "{result}");
     ExitCode::SUCCESS
 }
@@ -74,19 +74,19 @@ fn connect(args: ServeArgs) -> Result<(GrpcTransport, Vec<String>), Box<dyn std:
 
 enum Outcome {
     Founded(ClusterId),
-    /// The node at this address belonged to the cluster already.
+    /// The node at this address already belongs to a cluster.
     Exists(ClusterId, String),
 }
 
 struct Init<'a> {
     transport: &'a dyn Transport,
     join: &'a [String],
-    /// When a node first accepted this command's request to found the cluster.
+    /// The time at which a node first accepted this command's request to found the cluster.
     founded: Option<Instant>,
 }
 
 impl Init<'_> {
-    /// Repeats [`Init::step`] until it has an outcome. Returns the last obstacle when the time is up.
+    /// Repeats [`Init::step`] until it has an outcome. Returns the last error on timeout.
     async fn finish(&mut self, wait: Duration) -> Result<Outcome> {
         let (began, mut reported) = (Instant::now(), String::new());
         loop {

@@ -1,4 +1,5 @@
-//! Structured logs: one `tracing` subscriber for the process, text or JSON, on standard error; and at a collector, if one is named.
+//! Structured logging: one `tracing` subscriber for the process. It writes text or JSON to standard error, and
+//! optionally sends the log to a collector.
 
 mod escape;
 mod send;
@@ -14,7 +15,7 @@ use atoll_cli::term;
 use atoll_server::config::{ConfigError, LogFormat, ServeConfig};
 use escape::{EscapedFields, EscapedJson};
 
-/// Installs the subscriber; refuses a filter that does not parse.
+/// Installs the subscriber. Fails if the filter is invalid.
 pub fn init(server: &ServeConfig) -> Result<Option<send::Sender>, ConfigError> {
     let config = &server.log;
     let instance = server.node_id.map_or_else(|| server.sql_addr.to_string(), |node| format!("node {node}"));
@@ -22,7 +23,7 @@ pub fn init(server: &ServeConfig) -> Result<Option<send::Sender>, ConfigError> {
     let (queue, sender) =
         collector.map_err(|why| ConfigError::Invalid(format!("log.send: {why}")))?.map(send::to).unzip();
     let filter = EnvFilter::try_new(directives(&config.level))
-        .map_err(|e| ConfigError::Invalid(format!("log level `{}` is not valid: {e}", config.level)))?;
+        .map_err(|e| ConfigError::Invalid(format!("invalid log level `{}`: {e}", config.level)))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)
@@ -33,11 +34,14 @@ pub fn init(server: &ServeConfig) -> Result<Option<send::Sender>, ConfigError> {
             builder.json().flatten_event(true).map_event_format(EscapedJson).finish().with(queue).try_init()
         }
     };
-    installed.map(|()| sender).map_err(|e| ConfigError::Invalid(format!("logging cannot be set up: {e}")))
+    installed.map(|()| sender).map_err(|e| ConfigError::Invalid(format!("could not set up logging: {e}")))
 }
 
-/// A bare level is Atoll's own; what it is built on is heard from warnings on, but for `openraft`, which repeats several times a second that a node
-/// is down: Atoll says so once. Anything else is a filter and means what it says.
+/// Converts the `log.level` setting to filter directives.
+///
+/// A bare level applies to Atoll's own messages, and dependencies log only warnings and errors. `openraft` is silenced,
+/// because it reports a failed node several times a second while Atoll reports it once. Any other value is used as a
+/// filter unchanged.
 pub fn directives(level: &str) -> String {
     match level.trim().parse::<LevelFilter>() {
         Ok(own) if own > LevelFilter::WARN => format!("warn,openraft=off,atoll={own}"),

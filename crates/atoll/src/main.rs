@@ -24,19 +24,19 @@ use clap::{CommandFactory, Parser, Subcommand};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// One database out of many sites
+/// A distributed SQL database
 #[derive(Parser)]
 #[command(
     name = "atoll",
     version = build_info::VERSION,
-    about = "One database out of many sites, behind the PostgreSQL protocol.",
+    about = "A distributed SQL database that speaks the PostgreSQL protocol.",
     after_help = "Examples:\n  \
-        atoll demo                          start three sites, load the news data, show queries, stay up\n  \
-        atoll serve --data /var/lib/atoll   start a server\n  \
-        atoll up examples/social            start an application: a folder of SQL files\n  \
-        atoll sql -c 'SELECT 1'             ask the server on this machine\n  \
-        atoll load flights flights.csv.gz   load a file into a table\n\n\
-        Exit codes: 0 done, 1 failed, 2 wrong usage or no connection, 3 a statement of a script failed.",
+atoll demo                          run a demo with three sites and sample data\n  \
+atoll serve --data /var/lib/atoll   start a server\n  \
+atoll up examples/social            start an application from a folder of SQL files\n  \
+atoll sql -c 'SELECT 1'             query the local server\n  \
+atoll load flights flights.csv.gz   load a file into a table\n\n\
+Exit codes: 0 success, 1 failure, 2 usage or connection error, 3 a statement in a script failed.",
     arg_required_else_help = true
 )]
 struct Cli {
@@ -46,98 +46,99 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start a server and keep it in the foreground
+    /// Run a server in the foreground
     #[command(after_help = "Examples:\n  \
-        atoll serve\n  \
-        atoll serve --config /etc/atoll.toml --log-format json\n  \
-        atoll serve --node-id 2 --join db1:7433 --cluster-addr 10.0.0.2:7433    a node of a cluster\n  \
-        ATOLL_SQL_ADDR=0.0.0.0:5433 atoll serve --data /var/lib/atoll")]
+atoll serve\n  \
+atoll serve --config /etc/atoll.toml --log-format json\n  \
+atoll serve --node-id 2 --join db1:7433 --cluster-addr 10.0.0.2:7433    run a cluster node\n  \
+ATOLL_SQL_ADDR=0.0.0.0:5433 atoll serve --data /var/lib/atoll")]
     Serve(Box<serve_args::ServeArgs>),
-    /// Found a cluster from running nodes that have the same join list
+    /// Initialize a cluster from running nodes that have the same join list
     #[command(after_help = "Examples:\n  \
-        atoll init --config /etc/atoll/atoll.toml\n  \
-        atoll init --node-id 1 --join localhost:7001,localhost:7002,localhost:7003\n\n\
-        It takes the settings of any one node, and changes nothing if the cluster exists.\n\
-        Exit codes: 0 the cluster was founded or exists, 1 failed, 2 wrong usage.")]
+atoll init --config /etc/atoll/atoll.toml\n  \
+atoll init --node-id 1 --join localhost:7001,localhost:7002,localhost:7003\n\n\
+Pass the settings of any one node. The command does nothing if the cluster already exists.\n\
+Exit codes: 0 the cluster was initialized or already exists, 1 failure, 2 usage error.")]
     Init(Box<init::InitArgs>),
-    /// Start three sites in one process, load the news data, show queries, stay up
+    /// Run a demo server with three sites, sample news data and example queries
     #[command(after_help = "Examples:\n  \
-        atoll demo                       the news data, in a temporary directory\n  \
-        atoll demo --scale 0.01 --exit   a small one that ends by itself\n  \
-        atoll demo --nodes 3             three processes, which are one cluster\n  \
-        atoll demo --data news           keeps its data; the next start finds it\n  \
-        atoll demo --site beijing=postgres://app:secret@db/news\n                                   \
-        has a site at a server")]
+atoll demo                       load the news data into a temporary directory\n  \
+atoll demo --scale 0.01 --exit   run a small demo and exit\n  \
+atoll demo --nodes 3             run a cluster of three processes\n  \
+atoll demo --data news           keep the data for the next run\n  \
+atoll demo --site beijing=postgres://app:secret@db/news\n                                   \
+store one site in an external database")]
     Demo(Box<demo::DemoArgs>),
-    /// Start an application: a folder with SQL files and an atoll.toml
+    /// Start an application from a folder with SQL files and an atoll.toml
     #[command(after_help = "Examples:\n  \
-        atoll up examples/social\n  \
-        atoll up examples/social --site shard0=postgres://app:secret@db/posts\n\n\
-        It goes on in the background. Called again, it brings the application up to date with its files.")]
+atoll up examples/social\n  \
+atoll up examples/social --site shard0=postgres://app:secret@db/posts\n\n\
+The server runs in the background. Run the command again to apply changes to the files.")]
     Up(application::UpArgs),
-    /// Stop an application, and start it again
+    /// Restart an application
     Restart(application::DirArgs),
     /// Run an application's checks
     #[command(after_help = "Examples:\n  \
-        atoll test              all of checks.http\n  \
-        atoll test ingestion    the checks of one part")]
+atoll test              run all checks in checks.http\n  \
+atoll test ingestion    run the checks of one part")]
     Test(application::TestArgs),
-    /// Show what an application's server has logged
+    /// Show an application's server log
     Logs(application::LogsArgs),
-    /// Stop an application; its data stays
+    /// Stop an application and keep its data
     Down(application::DirArgs),
-    /// Stop an application, and remove its data
+    /// Stop an application and remove its data
     Clean(application::DirArgs),
-    /// Ask a server: an interactive shell, or statements and scripts
+    /// Run SQL in an interactive shell, or from the command line or a script
     #[command(after_help = "Examples:\n  \
-        atoll sql                                        a shell on the server of this machine\n  \
-        atoll sql -c 'SELECT count(*) FROM users'\n  \
-        atoll sql -f schema.sql postgres://app@db:5433/atoll\n  \
-        atoll sql --format csv -c 'TABLE users' > users.csv\n\n\
-        Exit codes: 0 done, 1 failed, 2 no connection, 3 a statement of a script failed.")]
+atoll sql                                        open a shell on the local server\n  \
+atoll sql -c 'SELECT count(*) FROM users'\n  \
+atoll sql -f schema.sql postgres://app@db:5433/atoll\n  \
+atoll sql --format csv -c 'TABLE users' > users.csv\n\n\
+Exit codes: 0 success, 1 failure, 2 connection error, 3 a statement in a script failed.")]
     Sql(Box<sql::SqlArgs>),
     /// Load CSV or JSON lines into a table
     #[command(after_help = "Examples:\n  \
-        atoll load flights flights.csv.gz\n  \
-        atoll load events 'logs/*.jsonl' --jobs 4 --max-errors 100\n  \
-        atoll load prices export.csv --encoding windows-1252 --decimal comma --ignore-extra\n  \
-        zcat x.tsv.gz | atoll load t - --delimiter tab --null '\\N' --no-header\n\n\
-        Rows that the server refuses go to FILE.rej with line, SQLSTATE and reason; more than --max-errors of\n\
-        them stop the load. Exit codes: 0 all loaded but the allowed rejects, 1 stopped, 2 no connection.")]
+atoll load flights flights.csv.gz\n  \
+atoll load events 'logs/*.jsonl' --jobs 4 --max-errors 100\n  \
+atoll load prices export.csv --encoding windows-1252 --decimal comma --ignore-extra\n  \
+zcat x.tsv.gz | atoll load t - --delimiter tab --null '\\N' --no-header\n\n\
+Rejected rows are written to FILE.rej with their line number, SQLSTATE and reason. The load stops\n\
+if there are more than --max-errors of them.\n\
+Exit codes: 0 all rows loaded except the allowed rejects, 1 load stopped, 2 connection error.")]
     Load(Box<load::LoadArgs>),
-    /// Show transactions over several sites, and resolve those that nobody decides any more
+    /// List distributed transactions, and resolve those that are in doubt
     #[command(after_help = "Examples:\n  \
-        atoll txn list\n  \
-        atoll txn resolve atoll_00c0ffee00c0ffee_2-1_17 rollback\n\n\
-        Exit codes: 0 done, 1 refused, 2 no connection.")]
+atoll txn list\n  \
+atoll txn resolve atoll_00c0ffee00c0ffee_2-1_17 rollback\n\n\
+Exit codes: 0 success, 1 rejected by the server, 2 connection error.")]
     Txn(Box<txn::TxnArgs>),
-    /// Show the nodes of a cluster, who coordinates, and what lies where
+    /// Show a cluster's nodes, its coordinator, and where data is stored
     #[command(after_help = "Examples:\n  \
         atoll status\n  \
         atoll status postgres://atoll@db2:5433/atoll --format csv")]
     Status(Box<status::StatusArgs>),
-    /// Make the certificates by which the nodes of a cluster know each other
+    /// Create the certificates that the nodes of a cluster use to authenticate each other
     #[command(after_help = "Examples:\n  \
-        atoll cert 1 db1.example.com 10.0.0.1    the first call makes the cluster's authority as well\n  \
-        atoll cert 2 db2.example.com 10.0.0.2")]
+atoll cert 1 db1.example.com 10.0.0.1    the first call also creates the cluster's CA\n  \
+atoll cert 2 db2.example.com 10.0.0.2")]
     Cert(Box<cert::CertArgs>),
-    /// Compare the copies at all sites with each other and with the catalog
+    /// Check that the replicas at all sites match each other and the catalog
     #[command(after_help = "Examples:\n  \
-        atoll verify                         all tables\n  \
-        atoll verify users reads --format csv\n  \
-        atoll verify --quiet || mail -s 'atoll verify' dba\n\n\
-        Exit codes: 0 nothing found, 1 something found, 2 no connection, 3 refused or broken off.")]
+atoll verify                         check all tables\n  \
+atoll verify users reads --format csv\n  \
+atoll verify --quiet || mail -s 'atoll verify' dba\n\n\
+Exit codes: 0 no problems, 1 problems found, 2 connection error, 3 rejected or interrupted.")]
     Verify(Box<verify::VerifyArgs>),
-    /// Measure Atoll beside PostgreSQL on this machine
+    /// Benchmark Atoll against PostgreSQL on this machine
     #[command(after_help = "Examples:\n  \
-        atoll bench all > figures.md\n  \
-        atoll bench tpch --tpch-scale 1 --rounds 5\n\n\
-        Needs PostgreSQL's programs (postgres, initdb, pgbench) and a release build.")]
+atoll bench all > results.md\n  \
+atoll bench tpch --tpch-scale 1 --rounds 5\n\n\
+Requires PostgreSQL's programs (postgres, initdb, pgbench) and a release build.")]
     Bench(Box<atoll_bench::BenchArgs>),
     /// Show the configuration
     #[command(after_help = "Examples:\n  \
-        atoll config --example > atoll.toml          a commented file with every default\n  \
-        ATOLL_LOG_LEVEL=debug atoll config           what a server started now would use")]
+atoll config --example > atoll.toml          write a commented file with all defaults\n  \
+ATOLL_LOG_LEVEL=debug atoll config           show the effective configuration")]
     Config(Box<ConfigArgs>),
     /// Print a completion script for a shell
     #[command(after_help = "Examples:\n  \
@@ -165,7 +166,7 @@ fn main() -> ExitCode {
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => {
-            term::fail(format_args!("cannot start the runtime: {error}"));
+            term::fail(format_args!("could not start the async runtime: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -195,7 +196,7 @@ fn main() -> ExitCode {
             Command::Man(args) => manual::man(&args, Cli::command()),
         }
     });
-    // Blocking threads (a reader of standard input) must not keep a finished process alive.
+    // Blocking threads, such as a reader of standard input, must not keep the process alive.
     runtime.shutdown_background();
     code
 }

@@ -13,7 +13,7 @@ use clap_mangen::Man;
 
 use atoll_cli::term;
 
-/// Flags of `atoll completions`.
+/// Arguments of `atoll completions`.
 #[derive(Args, Debug)]
 pub struct CompletionsArgs {
     /// The shell to generate completions for
@@ -21,7 +21,7 @@ pub struct CompletionsArgs {
     shell: Shell,
 }
 
-/// Flags of `atoll man`.
+/// Arguments of `atoll man`.
 #[derive(Args, Debug)]
 pub struct ManArgs {
     /// The directory for the pages; it is created if necessary
@@ -63,7 +63,7 @@ fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
     command.get_subcommands().filter(|sub| !sub.is_hide_set()).try_for_each(|sub| write_pages(sub, dir))
 }
 
-/// Adds to the description of each flag the name of its environment variable.
+/// Appends the name of each flag's environment variable to its description.
 fn name_variables(command: Command) -> Command {
     command.mut_args(name_variable).mut_subcommands(name_variables)
 }

@@ -1,7 +1,8 @@
-//! `atoll serve`: a server in the foreground, from start to graceful stop.
+//! `atoll serve`: runs a server in the foreground, from startup to graceful shutdown.
 //!
-//! Invariant: SIGTERM or Ctrl-C lets running statements end for `shutdown_grace`; another one stops at once.
-//! Either way no acknowledged commit is lost: durability never depends on a clean stop.
+//! Invariant: after SIGTERM or Ctrl-C, running statements have `shutdown_grace` to finish. A second signal stops the
+//! server immediately. No acknowledged commit is lost in either case, because durability never depends on a clean
+//! shutdown.
 
 use atoll_cli::signals::StopSignals;
 use std::future::Future;
@@ -16,7 +17,7 @@ use atoll_server::systemd;
 use atoll_server::units::Addresses;
 use atoll_server::wiring::{self, RunningServer, StartError};
 
-/// Runs the server until a signal.
+/// Runs the server until it receives a stop signal.
 pub async fn run(args: ServeArgs) -> ExitCode {
     let (config, log) = match args.resolve().and_then(|c| logging::init(&c).map(|log| (c, log))) {
         Ok(both) => both,
@@ -34,12 +35,12 @@ pub async fn run(args: ServeArgs) -> ExitCode {
 
 async fn serve(config: &ServeConfig) -> ExitCode {
     for variable in unknown_variables() {
-        tracing::warn!(variable, "this variable sets nothing; is it misspelt?");
+        tracing::warn!(variable, "ignoring unknown environment variable; check its spelling");
     }
     let mut signals = match StopSignals::listen() {
         Ok(signals) => signals,
         Err(error) => {
-            term::fail(format_args!("cannot listen for signals: {error}"));
+            term::fail(format_args!("could not install signal handlers: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -72,12 +73,12 @@ async fn serve(config: &ServeConfig) -> ExitCode {
     if stop(server, config, signals.again()).await {
         tracing::info!("stopped");
     } else {
-        tracing::warn!("stopped without waiting for every statement to end");
+        tracing::warn!("stopped before all statements finished");
     }
     ExitCode::SUCCESS
 }
 
-/// Logs that the server is ready, which a node may have to wait for. Returns only if the node cannot join its cluster.
+/// Logs that the server is ready, once a node has joined its cluster. Returns only if it cannot join.
 async fn announce(server: &mut RunningServer, config: &ServeConfig) -> StartError {
     let (sql, http) = (server.sql_addr(), Addresses::from(server.http_addrs()));
     if server.is_waiting() {
@@ -90,11 +91,11 @@ async fn announce(server: &mut RunningServer, config: &ServeConfig) -> StartErro
     std::future::pending().await
 }
 
-/// Shuts `server` down; false when the time of grace ran out, or `impatient` came, before it had ended.
+/// Shuts down `server`. Returns false if the grace period expired or `force` completed first.
 pub async fn stop<T>(server: RunningServer, config: &ServeConfig, impatient: impl Future<Output = T>) -> bool {
     tokio::select! {
         () = server.shutdown() => true,
-        // The server itself cancels what still runs after the grace; the extra second is for it to do so.
+        // The server cancels the remaining statements after the grace period. The extra second gives it time to do so.
         () = tokio::time::sleep(config.shutdown_grace.0 + Duration::from_secs(1)) => false,
         _ = impatient => false,
     }

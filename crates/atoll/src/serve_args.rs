@@ -1,8 +1,8 @@
-//! The flags and `ATOLL_*` variables of `atoll serve`, laid over the configuration file.
+//! The flags and `ATOLL_*` variables of `atoll serve`, which override the configuration file.
 //!
-//! Invariant: every setting of [`ServeConfig`] has a flag and a variable; clap lets the flag win over the variable,
-//! and both win over the file. A variable that starts with `ATOLL_` and means nothing is warned about, not refused:
-//! orchestrators make such variables themselves (Kubernetes sets `ATOLL_PORT` for a service called atoll).
+//! Invariant: every setting of [`ServeConfig`] has a flag and a variable. A flag overrides its variable, and both
+//! override the file. An unknown `ATOLL_*` variable causes a warning rather than an error, because orchestrators create
+//! such variables (Kubernetes sets `ATOLL_PORT` for a service named atoll).
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,82 +13,82 @@ use clap::Args;
 use atoll_server::config::{ConfigError, Election, LogFormat, ServeConfig};
 use atoll_server::units::{Addresses, ByteSize, HostPort, Span};
 
-/// The settings of a server, as flags.
+/// The server settings as command-line flags.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ServeArgs {
     /// Read settings from this TOML file (`atoll config --example` prints one)
     #[arg(long, env = "ATOLL_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Keep the database in this directory [default: atoll-data]
+    /// Store the database in this directory [default: atoll-data]
     #[arg(long, env = "ATOLL_DATA", value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Listen for PostgreSQL clients here [default: 127.0.0.1:5433]
     #[arg(long, env = "ATOLL_SQL_ADDR", value_name = "HOST:PORT", value_parser = atoll_server::units::resolve)]
     pub sql_addr: Option<SocketAddr>,
-    /// Listen for HTTP clients here, or at several addresses with commas between them [default: 127.0.0.1:8080]
+    /// Listen for HTTP clients here; separate several addresses with commas [default: 127.0.0.1:8080]
     #[arg(long, env = "ATOLL_HTTP_ADDR", value_name = "HOST:PORT")]
     pub http_addr: Option<Addresses>,
-    /// Let pages of this origin, such as `https://app.example.com`, call endpoints and use blobs (repeatable)
+    /// Allow pages from this origin, such as `https://app.example.com`, to call endpoints and use blobs (repeatable)
     #[arg(long, env = "ATOLL_CORS_ORIGINS", value_name = "ORIGIN", value_delimiter = ',')]
     cors_origins: Option<Vec<String>>,
-    /// Give the user atoll the password in this file, if nobody has any yet
+    /// Set the password of user atoll from this file, if no role has a password yet
     #[arg(long, env = "ATOLL_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// This node's number in its cluster; without one, a database by itself
+    /// This node's ID in its cluster; without one, the server runs standalone
     #[arg(long, env = "ATOLL_NODE_ID", value_name = "N")]
     pub node_id: Option<u16>,
-    /// Join the cluster of these nodes (repeatable, or separated by commas); without any, found a cluster
+    /// Join the cluster of these nodes (repeatable or comma-separated); without any, start a new cluster
     #[arg(long, env = "ATOLL_JOIN", value_name = "HOST:PORT", value_delimiter = ',')]
     pub join: Option<Vec<String>>,
-    /// Wait until ADD NODE takes this node into a cluster, instead of founding one
+    /// Wait to be added to a cluster with ADD NODE, instead of starting a new one
     #[arg(long, env = "ATOLL_SPARE", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     spare: Option<bool>,
     /// Listen for other nodes here [default: 127.0.0.1:7433]
     #[arg(long, visible_alias = "listen", env = "ATOLL_CLUSTER_ADDR", value_name = "HOST:PORT")]
     pub cluster_addr: Option<HostPort>,
-    /// Have other nodes find this one here [default: the address it listens on]
+    /// The address that other nodes use to reach this node [default: the listen address]
     #[arg(long, env = "ATOLL_CLUSTER_ADVERTISE", value_name = "HOST:PORT")]
     cluster_advertise: Option<String>,
-    /// The cluster's certificate authority, PEM (`atoll cert` makes one)
+    /// The cluster's CA certificate, a PEM file (`atoll cert` creates one)
     #[arg(long, env = "ATOLL_CLUSTER_CA", value_name = "FILE")]
     cluster_ca: Option<PathBuf>,
-    /// This node's certificate towards other nodes, PEM
+    /// This node's certificate for connections between nodes, a PEM file
     #[arg(long, env = "ATOLL_CLUSTER_CERT", value_name = "FILE")]
     cluster_cert: Option<PathBuf>,
-    /// Its private key, PEM
+    /// The private key of this node's certificate, a PEM file
     #[arg(long, env = "ATOLL_CLUSTER_KEY", value_name = "FILE")]
     cluster_key: Option<PathBuf>,
-    /// Between two heartbeats to each node [default: 5s]
+    /// The interval between heartbeats to each node [default: 5s]
     #[arg(long, env = "ATOLL_CLUSTER_HEARTBEAT", value_name = "TIME")]
     cluster_heartbeat: Option<Span>,
-    /// A node that is silent for so long is down [default: 15s]
+    /// Consider a node down after it has been silent for this long [default: 15s]
     #[arg(long, env = "ATOLL_CLUSTER_TIMEOUT", value_name = "TIME")]
     cluster_timeout: Option<Span>,
-    /// Who is nominated to coordinate the cluster [default: raft]
+    /// The policy for nominating the cluster's coordinator [default: raft]
     #[arg(long, env = "ATOLL_CLUSTER_ELECTION", value_name = "POLICY")]
     cluster_election: Option<Election>,
-    /// Compress what this node sends to the others, for slow links [default: false]
+    /// Compress messages to other nodes, for slow links [default: false]
     #[arg(long, env = "ATOLL_CLUSTER_COMPRESS", value_name = "BOOL")]
     cluster_compress: Option<bool>,
     /// Wait this long for a row lock [default: 30s]
     #[arg(long, env = "ATOLL_LOCK_TIMEOUT", value_name = "TIME")]
     lock_timeout: Option<Span>,
-    /// Whether a commit is on disk before it is acknowledged [default: true]
+    /// Flush each commit to disk before acknowledging it [default: true]
     #[arg(long, env = "ATOLL_SYNCHRONOUS_COMMIT", value_name = "BOOL")]
     synchronous_commit: Option<bool>,
-    /// Whether statements are counted for atoll.statements and atoll.history [default: true]
+    /// Collect statistics for atoll.statements and atoll.history [default: true]
     #[arg(long, env = "ATOLL_STATISTICS", value_name = "BOOL")]
     statistics: Option<bool>,
     /// Let running statements finish for this long when stopping [default: 10s]
     #[arg(long, env = "ATOLL_SHUTDOWN_GRACE", value_name = "TIME")]
     shutdown_grace: Option<Span>,
-    /// A level, or a filter such as warn,atoll=info,fjall=debug [default: info]
+    /// A log level, or a filter such as warn,atoll=info,fjall=debug [default: info]
     #[arg(long, env = "ATOLL_LOG_LEVEL", value_name = "FILTER")]
     pub log_level: Option<String>,
-    /// The form of log lines [default: text]
+    /// The log format [default: text]
     #[arg(long, env = "ATOLL_LOG_FORMAT", value_name = "FORMAT")]
     log_format: Option<LogFormat>,
-    /// Send the log to otlp+http://HOST:PORT or elasticsearch+http://HOST:PORT/INDEX as well
+    /// Also send the log to otlp+http://HOST:PORT or elasticsearch+http://HOST:PORT/INDEX
     #[arg(long, env = "ATOLL_LOG_SEND", value_name = "URL", hide_env_values = true)]
     log_send: Option<String>,
     /// The server's certificate chain, a PEM file
@@ -97,7 +97,7 @@ pub struct ServeArgs {
     /// The certificate's private key, a PEM file
     #[arg(long, env = "ATOLL_TLS_KEY", value_name = "FILE")]
     tls_key: Option<PathBuf>,
-    /// Connections served at once [default: 200]
+    /// Maximum number of concurrent connections [default: 200]
     #[arg(long, env = "ATOLL_LIMITS_CONNECTIONS", value_name = "N")]
     limits_connections: Option<usize>,
     /// The largest message that a client may send [default: 64 MiB]
@@ -112,34 +112,34 @@ pub struct ServeArgs {
     /// Spill to this directory [default: DATA/spill]
     #[arg(long, env = "ATOLL_LIMITS_SPILL_DIR", value_name = "DIR")]
     limits_spill_dir: Option<PathBuf>,
-    /// Disk space that spilling may take [default: 16 GiB]
+    /// Maximum disk space for spill files [default: 16 GiB]
     #[arg(long, env = "ATOLL_LIMITS_SPILL_SIZE", value_name = "SIZE")]
     limits_spill_size: Option<ByteSize>,
-    /// Cache of the embedded sites' blocks [default: 1/16 of the total memory]
+    /// Size of the block cache for embedded sites [default: 1/16 of the total memory]
     #[arg(long, env = "ATOLL_CACHE_BLOCKS", value_name = "SIZE")]
     cache_blocks: Option<ByteSize>,
-    /// Decoded columns of whole fragments kept for queries [default: 1/4 of the total memory]
+    /// Size of the cache of decoded columns for full scans [default: 1/4 of the total memory]
     #[arg(long, env = "ATOLL_CACHE_COLUMNS", value_name = "SIZE")]
     cache_columns: Option<ByteSize>,
-    /// Rows waiting in memory to be written to tables [default: 64 MiB]
+    /// Size of the in-memory write buffer [default: 64 MiB]
     #[arg(long, env = "ATOLL_CACHE_WRITE_BUFFER", value_name = "SIZE")]
     cache_write_buffer: Option<ByteSize>,
-    /// Changes that one transaction has not committed yet [default: 512 MiB]
+    /// Maximum size of one transaction's uncommitted changes [default: 512 MiB]
     #[arg(long, env = "ATOLL_CACHE_TRANSACTION", value_name = "SIZE")]
     cache_transaction: Option<ByteSize>,
-    /// Answers of queries that are kept (cache_ttl) [default: 64 MiB]
+    /// Size of the result cache (see cache_ttl) [default: 64 MiB]
     #[arg(long, env = "ATOLL_CACHE_ANSWERS", value_name = "SIZE")]
     cache_answers: Option<ByteSize>,
-    /// Cached plans of statements [default: 1024]
+    /// Number of cached statement plans [default: 1024]
     #[arg(long, env = "ATOLL_CACHE_PLANS", value_name = "N")]
     cache_plans: Option<usize>,
 }
 
-/// Variables of other subcommands, which are no mistake in the environment of a server.
+/// Variables of other subcommands, which cause no warning in a server's environment.
 const OTHER_VARIABLES: [&str; 2] = ["ATOLL_URL", "ATOLL_HISTORY"];
 
 impl ServeArgs {
-    /// The configuration that file, variables and flags give together, checked.
+    /// Merges the file, variables and flags into a validated configuration.
     pub fn resolve(self) -> Result<ServeConfig, ConfigError> {
         let mut c = match &self.config {
             Some(path) => ServeConfig::read(path)?,
@@ -161,7 +161,9 @@ impl ServeArgs {
         set(&mut c.spare, self.spare);
         if self.cluster_addr.is_some() && c.node_id.is_none() {
             return Err(ConfigError::Invalid(
-                "--cluster-addr (--listen) is for other nodes and needs a --node-id; clients come to --sql-addr".into(),
+                "--cluster-addr (--listen) is the address for other nodes and requires --node-id; use --sql-addr for \
+clients"
+                    .into(),
             ));
         }
         set(&mut c.cluster.addr, self.cluster_addr);
@@ -199,8 +201,8 @@ impl ServeArgs {
     }
 }
 
-/// Splits entries at commas, and removes blanks and repetitions. A list with only blank entries stays as it is, so that
-/// an unset variable in a deployment template does not make the node found a cluster.
+/// Splits entries at commas, and removes blanks and duplicates. A list with only blank entries is left unchanged, so
+/// that an unset variable in a deployment template does not make the node found a cluster.
 fn split_join_list(entries: Vec<String>) -> Vec<String> {
     let mut addresses: Vec<String> = Vec::new();
     for address in entries.iter().flat_map(|entry| entry.split(',')).map(str::trim) {
@@ -220,7 +222,7 @@ fn parse_origins(items: &[String]) -> Result<Vec<CorsOrigin>, ConfigError> {
         .collect()
 }
 
-/// The variables of this process that start with `ATOLL_` and set nothing: most likely misspelt.
+/// Returns the `ATOLL_*` variables in the environment that are not recognized, and so are probably misspelled.
 pub fn unknown_variables() -> Vec<String> {
     unknown_among(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))
 }

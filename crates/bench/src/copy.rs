@@ -1,4 +1,4 @@
-//! COPY of the demo's readings into both servers.
+//! Benchmarks COPY of the demo's readings into both servers.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +12,10 @@ use super::servers::Server;
 const TABLE: &str = "CREATE TABLE reads (rid bigint PRIMARY KEY, uid text NOT NULL, aid text NOT NULL, \
     read_at timestamp NOT NULL, read_time_s int, agree boolean, comment boolean, share boolean)";
 
-/// Time for a server to put away a dropped table.
+/// The time allowed for a server to clean up a dropped table.
 const AFTER_DROP: Duration = Duration::from_secs(3);
 
-/// Runs it. `fragments`: how the first server's table is laid out, as the end of its CREATE TABLE.
+/// Runs the benchmark. `fragments` is appended to the first server's CREATE TABLE to set its layout.
 pub async fn run(servers: [&Server; 2], fragments: &str, scale: f64, rounds: u32) -> Result<Table, BenchError> {
     let scale = Scale::of(scale);
     let data: Vec<Vec<u8>> = News::Reads.batches(scale).map(|b| b.data).collect();
@@ -39,7 +39,7 @@ pub async fn run(servers: [&Server; 2], fragments: &str, scale: f64, rounds: u32
             }
             client.query("DROP TABLE reads").await?;
             client.close().await;
-            // What a server does after the drop is not to be done at the other's cost.
+            // Wait, so that the cleanup does not slow down the other server's round.
             tokio::time::sleep(AFTER_DROP).await;
         }
     }
@@ -55,7 +55,7 @@ pub async fn run(servers: [&Server; 2], fragments: &str, scale: f64, rounds: u32
         ratio(rate(0), rate(1)),
     ]);
     table.note(format!(
-        "Median of {rounds} rounds, the servers in turn, into an empty table; more rows a second are better."
+        "Median of {rounds} rounds, alternating between the servers, into an empty table. Higher is better."
     ));
     Ok(table)
 }

@@ -1,6 +1,8 @@
-//! An endpoint, beside its statement by `POST /query` and beside a small program of axum and tokio-postgres in front of PostgreSQL.
+//! Benchmarks an endpoint against the same statement sent to `POST /query`, and against a small axum and tokio-postgres
+//! service in front of PostgreSQL.
 //!
-//! Invariant: all are asked by one client over one connection, and the program has threads of its own, as a process would.
+//! Invariant: each is measured with one client over one connection. The service has its own threads, as a separate
+//! process would.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,10 +29,10 @@ const QUERIES: [(&str, &str); 2] = [
     ("the last 10 posts of an author", "SELECT id, content FROM posts WHERE author = $1 ORDER BY id DESC LIMIT 10"),
 ];
 
-/// Events that are posted one by one.
+/// Number of events posted individually.
 const EVENTS: u32 = 1000;
 
-/// Runs it.
+/// Runs the benchmark.
 pub async fn run([atoll, postgres]: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
     for server in [atoll, postgres] {
         server.target.connect().await?.query(TABLE).await?;
@@ -38,7 +40,7 @@ pub async fn run([atoll, postgres]: [&Server; 2], options: &Options<'_>) -> Resu
     }
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     let (port, url) = (listener.local_addr()?.port(), postgres.url(postgres.database()));
-    // It ends with the process. Had it failed, nobody would answer.
+    // The thread ends with the process. If the service fails, the requests to it fail.
     std::thread::spawn(move || {
         tokio::runtime::Runtime::new().map(|runtime| runtime.block_on(program(listener, &url)).is_ok())
     });
@@ -68,13 +70,17 @@ pub async fn run([atoll, postgres]: [&Server; 2], options: &Options<'_>) -> Resu
     }
     let delays = delays(atoll).await?;
     table.note(format!(
-        "Median of {} rounds of {} s, in turn; one client. From the POST of an event to the GET that shows its row: {:.1} ms (median of {EVENTS}; {:.1} ms at the 99th percentile).",
-        options.rounds, options.seconds, median(&delays), delays[delays.len() * 99 / 100]
+        "Median of {} alternating rounds of {} s with one client. Latency from the POST of an event to the \
+GET that returns its row: {:.1} ms (median of {EVENTS}; {:.1} ms at the 99th percentile).",
+        options.rounds,
+        options.seconds,
+        median(&delays),
+        delays[delays.len() * 99 / 100]
     ));
     Ok(table)
 }
 
-/// Milliseconds from each POST to its row, ascending.
+/// Returns the sorted latencies in milliseconds from each POST until its row is visible.
 async fn delays(atoll: &Server) -> Result<Vec<f64>, BenchError> {
     let application = "CREATE TOPIC posted (id int); CREATE ENDPOINT POST '/posts' AS INSERT INTO posted VALUES (:id);
         CREATE CONSUMER posted ON posted AS INSERT INTO posts SELECT id, 0, 'Hello World!' FROM posted";
@@ -90,7 +96,7 @@ async fn delays(atoll: &Server) -> Result<Vec<f64>, BenchError> {
     Ok(delays)
 }
 
-/// What one would write in the endpoints' place.
+/// Runs a hand-written HTTP service that is equivalent to the endpoints.
 async fn program(listener: std::net::TcpListener, url: &str) -> Result<(), Box<dyn std::error::Error>> {
     let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
     tokio::spawn(connection);

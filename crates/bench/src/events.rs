@@ -1,4 +1,5 @@
-//! A consumer of events, beside one that is written by hand at PostgreSQL: a program that takes a thousand rows at a time from a table of events.
+//! Benchmarks an event consumer against a hand-written one on PostgreSQL, which dequeues a thousand rows at a time from
+//! a table.
 
 use std::time::{Duration, Instant};
 
@@ -9,23 +10,23 @@ use super::BenchError;
 use super::report::{Table, median, ratio};
 use super::servers::Server;
 
-/// Events that are there before the consumer begins.
+/// Number of events queued before the consumer starts.
 const EVENTS: u64 = 200_000;
 
-/// Events that are sent one by one.
+/// Number of events sent individually.
 const SINGLE: u32 = 500;
 
 const DONE: &str = "DROP TABLE IF EXISTS done; CREATE TABLE done (n bigint PRIMARY KEY)";
 
-/// The usual way to take events from a table, also for several consumers at once.
+/// The usual SQL for dequeuing events from a table. It also works with concurrent consumers.
 const BY_HAND: &str = "WITH taken AS (DELETE FROM events WHERE id IN \
      (SELECT id FROM events ORDER BY id LIMIT 1000 FOR UPDATE SKIP LOCKED) RETURNING n) \
      INSERT INTO done SELECT n FROM taken";
 
-/// How often it is looked whether all are done.
+/// The interval between checks for completion.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Runs it.
+/// Runs the benchmark.
 pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, BenchError> {
     let (mut seconds, mut delays) = ([vec![], vec![]], vec![]);
     for round in 0..rounds {
@@ -61,8 +62,8 @@ pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, 
         client.close().await;
     }
     let rate = |i: usize| EVENTS as f64 / median(&seconds[i]);
-    let header = ["run", "Atoll, events/s", "PostgreSQL, by hand, events/s", "ratio"];
-    let mut table = Table::new(format!("Events: {} that wait, into a table", term::thousands(EVENTS)), &header);
+    let header = ["run", "Atoll, events/s", "PostgreSQL, hand-written, events/s", "ratio"];
+    let mut table = Table::new(format!("Events: a backlog of {} into a table", term::thousands(EVENTS)), &header);
     table.row([
         "one consumer".to_owned(),
         term::thousands(rate(0) as u64),
@@ -72,16 +73,17 @@ pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, 
     delays.sort_by(f64::total_cmp);
     let late = delays.get(delays.len() * 99 / 100).copied().unwrap_or(f64::NAN);
     table.note(format!(
-        "Median of {rounds} rounds. A single event is in Atoll's table {:.1} ms after its INSERT was sent (median of {}; {late:.1} ms at the 99th percentile).",
+        "Median of {rounds} rounds. A single event reaches Atoll's table {:.1} ms after its INSERT is sent \
+(median of {}; {late:.1} ms at the 99th percentile).",
         median(&delays),
         delays.len()
     ));
     Ok(table)
 }
 
-/// The one number that a query gives.
+/// Runs a query and returns its single number.
 pub async fn number(client: &mut Client, query: &str) -> Result<u64, BenchError> {
     let found = client.query(query).await?;
     let text = found.rows.first().and_then(|row| row.get(0)).unwrap_or_default().into_owned();
-    text.parse().map_err(|_| BenchError::Wrong(format!("{query} gives {text:?}")))
+    text.parse().map_err(|_| BenchError::Wrong(format!("{query} returned {text:?}, expected a number")))
 }

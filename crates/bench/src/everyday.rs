@@ -1,4 +1,4 @@
-//! The queries of which a web page makes ten: a few rows of a small shop, one client.
+//! Benchmarks typical web page queries: one client reads a few rows from a small shop database.
 
 use super::BenchError;
 use super::pgbench::{self, Options, Run};
@@ -16,9 +16,9 @@ INSERT INTO items SELECT i, i * 6997 % 10000 + 1, 'product ' || i % 200, i % 5 +
 CREATE INDEX ON orders (customer_id);
 CREATE INDEX ON items (order_id);";
 
-/// What is asked, with a number from 1 to 1000 for `:n`.
+/// The queries. `:n` is a random number from 1 to 1000.
 const QUERIES: [(&str, &str); 4] = [
-    ("a customer by the key", "SELECT id, name, email, city FROM customers WHERE id = :n"),
+    ("a customer by primary key", "SELECT id, name, email, city FROM customers WHERE id = :n"),
     (
         "the last 10 orders of a customer",
         "SELECT id, placed, status FROM orders WHERE customer_id = :n ORDER BY id DESC LIMIT 10",
@@ -35,10 +35,10 @@ const QUERIES: [(&str, &str); 4] = [
     ),
 ];
 
-/// Whether a statement is parsed and planned each time.
+/// The pgbench query modes, which determine whether a statement is parsed and planned each time.
 const WAYS: [(&str, &str); 2] = [("sent as text", "simple"), ("prepared", "prepared")];
 
-/// Runs it.
+/// Runs the benchmark.
 pub async fn run(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
     for server in servers {
         let mut client = server.target.connect().await?;

@@ -1,6 +1,9 @@
-//! What two PostgreSQL servers can do at most for transactions that write at both: pgbench alone drives them, each with its half of TPC-B, and nothing
-//! stands between. Whoever has to see to it that both halves end alike is slower than that: with both in two phases, or with one that is committed last and in one phase
-//! (the last agent; Samaras et al., Two-phase commit optimizations and tradeoffs in the commercial environment, ICDE 1993).
+//! Measures the upper bound on throughput for transactions that write to two PostgreSQL servers.
+//!
+//! pgbench drives each server directly with its half of TPC-B, without a coordinator. Any system that commits both
+//! halves atomically is slower. Two variants are measured: two-phase commit on both servers, and one-phase commit on
+//! the last one (the last agent optimization; Samaras et al., Two-phase commit optimizations and tradeoffs in the
+//! commercial environment, ICDE 1993).
 
 use std::path::PathBuf;
 use std::thread::scope;
@@ -36,17 +39,17 @@ COMMIT PREPARED 'half_:client_id';
 const ONE_PHASE: &str = "COMMIT;
 ";
 
-/// What is run at the first server, and at the second.
+/// The script for the first server, followed by the two variants for the second.
 const TEXTS: [[&str; 2]; 3] = [[ACCOUNTS, TWO_PHASES], [THE_REST, TWO_PHASES], [THE_REST, ONE_PHASE]];
 
-/// Runs it. Both servers have all the tables.
+/// Runs the benchmark. Both servers must have all tables.
 pub fn measure(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
     let directory = tempfile::TempDir::with_prefix("atoll-bench-halves-")?;
     let scripts: [PathBuf; 3] = std::array::from_fn(|at| directory.path().join(format!("{at}.sql")));
     for (path, text) in scripts.iter().zip(TEXTS) {
         std::fs::write(path, text.concat())?;
     }
-    // PREPARE TRANSACTION takes its name from the text, so nothing is prepared beforehand.
+    // PREPARE TRANSACTION needs its name in the statement text, so use the simple query protocol.
     let usual = ["-M", "simple", "-c", "8", "-j", "2"];
     let scale = options.scale.to_string();
     let half = |server: usize, script: usize| {
@@ -61,20 +64,21 @@ pub fn measure(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, Be
         for (rest, measured) in (1..).zip(&mut measured[1..]) {
             let [accounts, rest] = scope(|scope| {
                 let running = [(0, 0), (1, rest)].map(|(server, script)| scope.spawn(move || half(server, script)));
-                running.map(|thread| thread.join().expect("it does not panic"))
+                running.map(|thread| thread.join().expect("the pgbench thread should not panic"))
             });
             measured.push(accounts?.min(rest?));
         }
     }
     let [whole, both, one] = measured.map(|tps| median(&tps));
     let all = [
-        ("whole transactions at one server", whole),
-        ("halves at each of two, in two phases", both),
-        ("the same, one of them in one phase", one),
+        ("whole transactions on one server", whole),
+        ("one half on each server, both with two-phase commit", both),
+        ("one half on each server, one with one-phase commit", one),
     ];
-    let mut table = Table::throughputs("What both servers could do for TPC-B at most", "pgbench alone", &all);
+    let mut table = Table::throughputs("Upper bound for TPC-B on both servers", "pgbench alone", &all);
     table.note(format!(
-        "Median of {} rounds of {} s, in turn: 8 clients at each server, statements as text; of two halves, the slower. Nothing makes them end alike.",
+        "Median of {} alternating rounds of {} s, with 8 clients per server and the simple query protocol. \
+The slower half is reported. The halves are not committed atomically.",
         options.rounds, options.seconds
     ));
     Ok(table)

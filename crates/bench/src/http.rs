@@ -1,4 +1,4 @@
-//! One HTTP connection to a server on this machine. To `get` and `post`, an answer that is no success ends the benchmark.
+//! An HTTP connection to a local server. For `get` and `post`, a response with an error status fails the benchmark.
 
 use atoll_http::{Body, Connection};
 use bytes::Bytes;
@@ -8,10 +8,10 @@ use hyper::http::response::Parts;
 
 use super::{BenchError, wrong};
 
-/// What requests call the server.
+/// The value of the `Host` header.
 pub const HOST: &str = "127.0.0.1";
 
-/// The connection.
+/// An HTTP connection.
 pub struct Http(Connection);
 
 impl Http {
@@ -27,7 +27,7 @@ impl Http {
         self.ask(Request::post(path).header("content-type", "application/json"), body.to_string()).await
     }
 
-    /// Any request, and whatever answers it.
+    /// Sends a request and returns the response, regardless of its status.
     pub async fn send(&mut self, head: Builder, body: String) -> Result<(Parts, Bytes), BenchError> {
         Ok(self.0.request(head.header("host", HOST), Body::full(body), usize::MAX).await?.into_parts())
     }

@@ -1,7 +1,8 @@
-//! A consumer of a topic at Kafka that writes into a table at PostgreSQL, beside one that is written by hand with librdkafka and COPY.
+//! Benchmarks a consumer that reads a Kafka topic into a PostgreSQL table, against a hand-written one that uses
+//! librdkafka and COPY.
 //!
-//! Invariant: both read the same topic, filled beforehand at librdkafka's mock cluster, in batches of the same size, and commit their offsets
-//! with their rows.
+//! Invariant: both read the same prefilled topic on librdkafka's mock cluster, in batches of the same size, and commit
+//! their offsets together with their rows.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -22,7 +23,7 @@ use super::servers::{Server, processor_seconds};
 
 const EVENTS: u64 = 1_000_000;
 
-/// The mock cluster keeps 5 MB of each.
+/// Number of partitions. The mock cluster retains 5 MB of each.
 const PARTITIONS: i32 = 8;
 
 const BATCH: u64 = 10_000;
@@ -42,7 +43,7 @@ impl From<KafkaError> for BenchError {
     }
 }
 
-/// Runs it.
+/// Runs the benchmark.
 pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let kafka = MockCluster::new(1)?;
     kafka.create_topic("posts", PARTITIONS, 1)?;
@@ -75,15 +76,16 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
             client.query("DROP TABLE IF EXISTS done, offsets CASCADE").await?;
         }
     }
-    let title = format!("Kafka: {} events that wait, into a table at PostgreSQL", term::thousands(EVENTS));
-    let mut table = Table::new(title, &["consumer", "events/s", "ratio", "its processor seconds"]);
+    let title = format!("Kafka: a backlog of {} events into a PostgreSQL table", term::thousands(EVENTS));
+    let mut table = Table::new(title, &["consumer", "events/s", "ratio", "consumer CPU seconds"]);
     let rate = |at: usize| EVENTS as f64 / median(&seconds[at]);
-    for (at, name) in ["Atoll", "by hand: librdkafka and COPY"].into_iter().enumerate() {
+    for (at, name) in ["Atoll", "hand-written: librdkafka and COPY"].into_iter().enumerate() {
         let used = format!("{:.2}", median(&processor[at]));
         table.row([name.to_owned(), term::thousands(rate(at) as u64), ratio(rate(at), rate(1)), used]);
     }
     table.note(format!(
-        "Median of {} rounds, in turn. The broker is librdkafka's mock cluster, in the process of the second.",
+        "Median of {} alternating rounds. The broker is librdkafka's mock cluster, which runs in the \
+hand-written consumer's process.",
         options.rounds
     ));
     Ok(table)
@@ -128,7 +130,7 @@ async fn by_hand(config: &ClientConfig, client: &mut Client) -> Result<(), Bench
             let message = message?;
             let event = serde_json::from_slice(message.payload().unwrap_or_default());
             let Event { n, author, content } = event.map_err(|error| BenchError::Wrong(error.to_string()))?;
-            // Writing to a string does not fail.
+            // Writing to a string cannot fail.
             let _ = writeln!(lines, "{n}\t{author}\t{content}");
             offsets[message.partition() as usize] = message.offset() + 1;
         }

@@ -1,8 +1,8 @@
-//! `atoll bench`: Atoll beside PostgreSQL on this machine, in one run, as Markdown for `docs/benchmarks.md`.
+//! `atoll bench`: benchmarks Atoll against PostgreSQL on this machine, and prints Markdown for `docs/benchmarks.md`.
 //!
-//! Invariant: both servers run with default settings on the same disk, rounds alternate between them, and medians are
-//! compared, so that a slow moment of the machine meets both. The servers under test are child processes of the
-//! running executable, so this crate links no part of the server.
+//! Invariant: both servers run with default settings on the same disk. Rounds alternate between them and medians are
+//! compared, so that a temporary slowdown of the machine affects both. The servers under test are child processes of
+//! the running executable, so this crate links no part of the server.
 
 mod copy;
 mod endpoints;
@@ -34,89 +34,90 @@ use futures::future::LocalBoxFuture;
 
 pub use servers::Server;
 
-/// Flags of `atoll bench`.
+/// Arguments of `atoll bench`.
 #[derive(Args, Debug)]
 pub struct BenchArgs {
-    /// What to measure
+    /// The benchmark to run
     #[arg(value_enum)]
     what: What,
-    /// Rounds of each measurement
+    /// Number of rounds per measurement
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Seconds of each round of pgbench
+    /// Duration of each pgbench round in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// pgbench's scale: 100,000 accounts each
+    /// The pgbench scale factor: 100,000 accounts per unit
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pgbench_scale: u32,
-    /// TPC-H's scale: 1 is about 1 GB
+    /// The TPC-H scale factor: 1 is about 1 GB
     #[arg(long, default_value_t = 0.1, value_name = "N")]
     tpch_scale: f64,
-    /// The scale of the demo's readings: 1 is a million
+    /// The scale factor for the demo's readings: 1 is a million rows
     #[arg(long, default_value_t = 1.0, value_name = "N")]
     copy_scale: f64,
-    /// The directory of PostgreSQL's programs [default: the newest below /usr/lib/postgresql, 15 before others]
+    /// The directory of PostgreSQL's programs [default: version 15 under /usr/lib/postgresql, or else the newest]
     #[arg(long, value_name = "DIR")]
     pg_bin: Option<PathBuf>,
-    /// The program etcd; without one, `quorum` has no figures of it
+    /// The etcd executable; without it, `quorum` omits the etcd results
     #[arg(long, default_value = "etcd", value_name = "PROGRAM")]
     etcd: PathBuf,
-    /// The program garage, built with K2V; without one, `leaderless` has no figures of it
+    /// The garage executable, built with K2V; without it, `leaderless` omits the Garage results
     #[arg(long, default_value = "garage", value_name = "PROGRAM")]
     garage: PathBuf,
-    /// For how long `leaderless` keeps a node down
+    /// Duration of the node outage in `leaderless`, in seconds
     #[arg(long, default_value_t = 60, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     outage_seconds: u32,
 }
 
-/// What the executable knows about itself and its machine.
+/// Information about the executable and its machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Host {
-    /// Whether the executable is an optimized build.
+    /// True if the executable is an optimized build.
     pub is_optimized: bool,
     /// The memory in bytes that the nodes of a cluster share.
     pub memory: u64,
 }
 
-/// Printed on standard error, and in the report so that it stays with the numbers.
+/// The warning for unoptimized builds. It goes to standard error, and into the report so that it stays with the
+/// results.
 const NOT_OPTIMIZED: &str = "Warning: this is not an optimized build, so these results say nothing about Atoll's speed. \
     Use `cargo run --release -- bench`.";
 
 /// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum What {
-    /// All of them
+    /// All benchmarks
     All,
     /// Point reads and TPC-B with PostgreSQL's own pgbench
     Pgbench,
-    /// What web pages ask for: a few rows of three small tables
+    /// Typical web queries that read a few rows of three small tables
     Everyday,
     /// COPY of the demo's readings
     Copy,
-    /// A consumer of events, beside one that is written by hand
+    /// An event consumer, compared with a hand-written one
     Events,
-    /// A consumer from Kafka into PostgreSQL, beside one that is written by hand
+    /// A consumer from Kafka into PostgreSQL, compared with a hand-written one
     Kafka,
-    /// Endpoints, beside POST /query and a program in front of PostgreSQL
+    /// Endpoints, compared with POST /query and with a web service in front of PostgreSQL
     Endpoints,
-    /// Point reads with statistics, metrics and the console, beside the same without
+    /// Point reads with and without statistics, metrics and the console
     Watching,
     /// The 22 queries of TPC-H
     Tpch,
-    /// Atoll over two PostgreSQL servers, beside one of them alone and beside postgres_fdw over both
+    /// Atoll over two PostgreSQL servers, compared with one server and with postgres_fdw over both
     Sites,
-    /// Point reads through the nodes of a cluster, beside a database by itself
+    /// Point reads through the nodes of a cluster, compared with a standalone server
     Nodes,
-    /// Replica groups: writes beside etcd, the time without service after a crash, Cabinet beside majority
+    /// Replica groups: writes compared with etcd, failover time, and Cabinet compared with majority quorums
     Quorum,
-    /// Leaderless tables: a write beside a plain table's and Garage's, YCSB, catching up after an outage
+    /// Leaderless tables: writes compared with ordinary tables and Garage, YCSB, and catch-up after an outage
     Leaderless,
 }
 
-/// Why there are no figures.
+/// An error that aborts a benchmark.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// A server could not be had.
+    /// A server could not be started.
     #[error(transparent)]
     Server(#[from] servers::ServerError),
     /// A statement failed.
@@ -125,15 +126,15 @@ pub enum BenchError {
     /// A program failed.
     #[error("{program} failed: {output}")]
     Program {
-        /// Which.
+        /// The program's name.
         program: String,
-        /// What it said.
+        /// The program's output.
         output: String,
     },
-    /// The system refused something.
+    /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// A server did something else than it was asked for.
+    /// A server behaved unexpectedly.
     #[error("{0}")]
     Wrong(String),
 }
@@ -158,7 +159,7 @@ pub fn run(args: BenchArgs, host: Host) -> LocalBoxFuture<'static, ExitCode> {
     })
 }
 
-/// Measures and prints; false if a benchmark failed.
+/// Runs the selected benchmarks and prints the results. Returns false if one failed.
 async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
     use std::io::Write;
     if !host.is_optimized {
@@ -179,7 +180,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
         writeln!(out, "**{NOT_OPTIMIZED}**\n")?;
     }
     writeln!(out, "Machine: {}.", report::machine())?;
-    writeln!(out, "Atoll {} beside PostgreSQL {version}, both with default settings.", env!("CARGO_PKG_VERSION"))?;
+    writeln!(out, "Atoll {} and PostgreSQL {version}, both with default settings.", env!("CARGO_PKG_VERSION"))?;
     let command: Vec<String> = std::env::args().skip(1).collect();
     writeln!(out, "Command: `atoll {}`.", command.join(" "))?;
     if let Some(idle) = idle {
@@ -192,7 +193,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
         rounds: args.rounds,
         memory: host.memory,
     };
-    // A benchmark that fails does not take the others' figures with it.
+    // Continue after a failure, so that the other benchmarks still produce results.
     let mut all_well = true;
     for what in What::value_variants().iter().copied().filter(|what| *what != What::All) {
         if args.what != what && args.what != What::All {

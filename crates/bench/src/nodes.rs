@@ -1,7 +1,7 @@
-//! A cluster of three beside a database by itself: what it costs to come to another node than the one that has the row, and what three nodes do together
-//! whose clients write rows of their own.
+//! Compares a three-node cluster with a standalone server: the cost of connecting to a node that does not store the
+//! row, and the total throughput when each node's clients write local rows.
 //!
-//! Invariant: all processes run on this machine, and those that are not asked are idle.
+//! Invariant: all processes run on this machine, and those not being measured are idle.
 
 use atoll_cli::term;
 
@@ -11,25 +11,25 @@ use super::report::{Table, median};
 use super::servers::Server;
 use super::three;
 
-/// Rows of each node.
+/// Rows per node.
 const ROWS: u32 = 100_000;
 
-/// The rows of a node's clients, by keys that no other node's clients use.
+/// The pgbench script. Each node's clients update a key range that no other node's clients use.
 const WRITES: &str = "\\set id random(:first, :first + 99999)\nUPDATE counters SET n = n + 1 WHERE id = :id;\n";
 
-/// Runs it.
+/// Runs the cluster benchmarks.
 pub async fn run(alone: &Server, options: &Options<'_>) -> Result<[Table; 2], BenchError> {
     let nodes = three::nodes(options.memory).await?;
     Ok([reads(alone, &nodes, options).await?, writes(alone, &nodes, options).await?])
 }
 
-/// A node of the cluster, under the name that it has in the report.
+/// Returns a handle to a cluster node, with its name in the report.
 fn at(nodes: &[Server], name: &'static str, node: usize) -> Server {
     Server::running(name, nodes[node].target.clone(), nodes[node].port)
 }
 
 async fn reads(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Result<Table, BenchError> {
-    let all = [at(nodes, "the node that has the row", 1), at(nodes, "another node", 2)];
+    let all = [at(nodes, "the node that stores the row", 1), at(nodes, "another node", 2)];
     fill(alone, Layout::default(), options.scale).await?;
     fill(&all[0], Layout::all("WITH (sites = 'node2')"), options.scale).await?;
     let mut measured = [Vec::new(), Vec::new(), Vec::new()];
@@ -41,16 +41,16 @@ async fn reads(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Resul
     }
     let [by_itself, owner, other] = measured.map(|tps| median(&tps));
     let title = format!("Point reads through the nodes of a cluster, pgbench scale {}", options.scale);
-    let figures = [("a database by itself", by_itself), (all[0].name, owner), (all[1].name, other)];
+    let figures = [("standalone server", by_itself), (all[0].name, owner), (all[1].name, other)];
     let mut table = Table::throughputs(title, "connected to", &figures);
     table.note(format!(
-        "Median of {} rounds of {} s, in turn: select only, prepared, 8 clients; more transactions a second are better.",
+        "Median of {} alternating rounds of {} s: select only, prepared, 8 clients. Higher is better.",
         options.rounds, options.seconds
     ));
     Ok(table)
 }
 
-/// Three times three clients, those of each node with rows that lie there; by itself, all at the one server.
+/// Measures three groups of three clients. In the cluster, each group writes rows that are local to its node.
 async fn writes(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Result<Table, BenchError> {
     let three = [at(nodes, "node 1", 0), at(nodes, "node 2", 1), at(nodes, "node 3", 2)];
     let script = tempfile::Builder::new().suffix(".sql").tempfile()?;
@@ -80,7 +80,10 @@ async fn writes(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Resu
         };
         std::thread::scope(|scope| {
             let running = [0, 1, 2].map(|at| scope.spawn(move || one(at)));
-            running.into_iter().map(|thread| thread.join().expect("it does not panic")).sum::<Result<f64, BenchError>>()
+            running
+                .into_iter()
+                .map(|thread| thread.join().expect("pgbench thread panicked"))
+                .sum::<Result<f64, BenchError>>()
         })
     };
     let mut measured = [Vec::new(), Vec::new()];
@@ -90,10 +93,11 @@ async fn writes(alone: &Server, nodes: &[Server], options: &Options<'_>) -> Resu
         measured[1].push(together([&three[0], &three[1], &three[2]])?);
     }
     let [by_itself, cluster] = measured.map(|tps| median(&tps));
-    let figures = [("a database by itself", by_itself), ("three nodes", cluster)];
-    let mut table = Table::throughputs("Writes of disjoint keys", "at", &figures);
+    let figures = [("standalone server", by_itself), ("three nodes", cluster)];
+    let mut table = Table::throughputs("Writes of disjoint keys", "server", &figures);
     table.note(format!(
-        "Median of {} rounds of {} s, in turn: an update of one row by its key, prepared, nine clients; at nodes, three at each, whose rows lie there.",
+        "Median of {} alternating rounds of {} s: prepared single-row updates by key, nine clients. \
+In the cluster, each node has three clients that update its local rows.",
         options.rounds, options.seconds
     ));
     Ok(table)

@@ -1,4 +1,4 @@
-//! PostgreSQL's own `pgbench`, against both servers in turn.
+//! Runs PostgreSQL's `pgbench` against both servers alternately.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,7 +9,8 @@ use super::BenchError;
 use super::report::{Table, median, ratio};
 use super::servers::Server;
 
-/// The tables of `pgbench -i`; the columns that it declares `char(n)` are text of that length on both servers.
+/// The tables of `pgbench -i`. Its `char(n)` columns are declared as text on both servers, with values of the same
+/// length.
 const ACCOUNTS_TABLE: &str = "CREATE TABLE pgbench_accounts (aid int PRIMARY KEY, bid int, abalance int, filler text)";
 const OTHER_TABLES: [&str; 3] = [
     "CREATE TABLE pgbench_branches (bid int PRIMARY KEY, bbalance int, filler text)",
@@ -25,45 +26,45 @@ const ACCOUNTS: u32 = 100_000;
 /// Arguments for point reads.
 pub const POINT_READS: &[&str] = &["-S", "-M", "prepared", "-c", "8", "-j", "2"];
 
-/// What is measured: a name, and pgbench's arguments for it.
+/// A benchmark run: its name and its pgbench arguments.
 pub type Run<'a> = (&'a str, &'a [&'a str]);
 
-/// Point reads alone.
+/// The read-only run.
 pub const SELECT_ONLY: Run<'_> = ("select only, prepared, 8 clients", POINT_READS);
 
-/// Transactions of several clients.
+/// The multi-client TPC-B run.
 pub const TPC_B: Run<'_> = ("TPC-B, prepared, 8 clients", &["-M", "prepared", "-c", "8", "-j", "2"]);
 
-/// All of it.
+/// All standard runs.
 pub const RUNS: [Run<'_>; 3] =
     [SELECT_ONLY, TPC_B, ("TPC-B, prepared, 1 client", &["-M", "prepared", "-c", "1", "-j", "1"])];
 
-/// Where the tables are, as the ends of their CREATE TABLE.
+/// The placement of the tables, as suffixes of their CREATE TABLE statements.
 #[derive(Clone, Copy, Default)]
 pub struct Layout<'a> {
-    /// That of the accounts, which are nearly all of the data.
+    /// The suffix for the accounts table, which holds nearly all the data.
     pub accounts: &'a str,
-    /// That of the three others.
+    /// The suffix for the other three tables.
     pub others: &'a str,
 }
 
 impl<'a> Layout<'a> {
-    /// The same for all.
+    /// Uses the same placement for all tables.
     pub const fn all(layout: &'a str) -> Self {
         Layout { accounts: layout, others: layout }
     }
 
-    /// The statements that make them.
+    /// Returns the CREATE TABLE statements.
     pub fn tables(&self) -> Vec<String> {
         let others = OTHER_TABLES.map(|statement| format!("{statement} {}", self.others));
         std::iter::once(format!("{ACCOUNTS_TABLE} {}", self.accounts)).chain(others).collect()
     }
 }
 
-/// The tables, split so that everything of a branch is at one site, and the branches evenly over all sites.
+/// Returns DDL that stores all rows of a branch at one site, and spreads the branches evenly over `sites`.
 pub fn tables_by_branch(sites: &[&str], scale: u32) -> Vec<String> {
     let [branches, tellers, history] = OTHER_TABLES;
-    // Each with its column that counts up from branch to branch, and how far for each.
+    // Each table, its partitioning column, and the number of values of that column per branch.
     let columns =
         [(ACCOUNTS_TABLE, "aid", ACCOUNTS), (branches, "bid", 1), (tellers, "tid", TELLERS), (history, "bid", 1)];
     let split = |(statement, column, each): (&str, &str, u32)| {
@@ -82,21 +83,21 @@ pub fn tables_by_branch(sites: &[&str], scale: u32) -> Vec<String> {
     columns.into_iter().flat_map(split).collect()
 }
 
-/// How much is measured.
+/// Benchmark options.
 pub struct Options<'a> {
-    /// The directory of PostgreSQL's programs.
+    /// The directory of the PostgreSQL binaries.
     pub bin: &'a Path,
-    /// 100,000 accounts each.
+    /// The scale factor, in units of 100,000 accounts.
     pub scale: u32,
-    /// Seconds of each round.
+    /// The duration of each round, in seconds.
     pub seconds: u32,
-    /// Rounds of each run.
+    /// The number of rounds per run.
     pub rounds: u32,
     /// The memory in bytes that the nodes of a cluster share.
     pub memory: u64,
 }
 
-/// Runs it.
+/// Loads the tables and runs the standard pgbench runs.
 pub async fn run(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
     for server in servers {
         fill(server, Layout::default(), options.scale).await?;
@@ -104,7 +105,7 @@ pub async fn run(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, 
     measure(servers, &RUNS, options, format!("pgbench, scale {}", options.scale))
 }
 
-/// Runs it on tables that are there.
+/// Runs `runs` against tables that are already loaded.
 pub fn measure(
     servers: [&Server; 2],
     runs: &[Run<'_>],
@@ -134,20 +135,20 @@ pub fn measure(
         ]);
     }
     table.note(format!(
-        "Median of {rounds} rounds of {seconds} s, the servers in turn; more transactions a second are better. \
-         Commits are durable on both."
+        "Median of {rounds} rounds of {seconds} s, alternating between the servers. Higher tps is better. \
+Commits are durable on both."
     ));
     Ok(table)
 }
 
-/// Makes the tables, in place of those that are there.
+/// Recreates and loads the tables.
 pub async fn fill(server: &Server, layout: Layout<'_>, scale: u32) -> Result<(), BenchError> {
     fill_tables(server, &layout.tables(), scale).await
 }
 
-/// As [`fill`], with the statements that make the tables.
+/// Like [`fill`], with the given CREATE TABLE statements.
 pub async fn fill_tables(server: &Server, tables: &[String], scale: u32) -> Result<(), BenchError> {
-    term::say(format_args!("pgbench: filling {}", server.name));
+    term::say(format_args!("pgbench: loading {}", server.name));
     let mut client = server.target.connect().await?;
     client.query(NO_TABLES).await?;
     for statement in tables {
@@ -175,7 +176,7 @@ pub async fn fill_tables(server: &Server, tables: &[String], scale: u32) -> Resu
     Ok(())
 }
 
-/// Lets a server tidy up after a load. Atoll need not know VACUUM.
+/// Runs maintenance after a load. Server errors are ignored, because Atoll may not support every statement.
 pub async fn settle(server: &Server) -> Result<(), BenchError> {
     let mut client = server.target.connect().await?;
     for statement in ["VACUUM ANALYZE", "ANALYZE", "CHECKPOINT"] {
@@ -188,10 +189,10 @@ pub async fn settle(server: &Server) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// What one run of pgbench found.
+/// The results of one pgbench run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Figures {
-    /// Transactions a second.
+    /// Transactions per second.
     pub tps: f64,
     latency_ms: f64,
 }

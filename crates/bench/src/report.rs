@@ -1,8 +1,8 @@
-//! Markdown tables, and what machine the figures come from.
+//! Markdown result tables, and a description of the benchmark machine.
 
 use std::fmt::Write;
 
-/// A table of figures.
+/// A table of benchmark results.
 pub struct Table {
     title: String,
     header: Vec<&'static str>,
@@ -11,12 +11,13 @@ pub struct Table {
 }
 
 impl Table {
-    /// A table without rows.
+    /// Creates an empty table.
     pub fn new(title: impl Into<String>, header: &[&'static str]) -> Self {
         Self { title: title.into(), header: header.to_vec(), rows: Vec::new(), notes: Vec::new() }
     }
 
-    /// Transactions a second, each beside those of the first. `what`: the head of the column of names.
+    /// Creates a table of throughputs, each with its ratio to the first. The second argument is the header of the name
+    /// column.
     pub fn throughputs(title: impl Into<String>, what: &'static str, all: &[(&str, f64)]) -> Self {
         let mut table = Self::new(title, &[what, "tps", "ratio"]);
         let first = all.first().map_or(f64::NAN, |(_, tps)| *tps);
@@ -26,12 +27,12 @@ impl Table {
         table
     }
 
-    /// The same figures under another title.
+    /// Replaces the title.
     pub fn called(self, title: impl Into<String>) -> Self {
         Self { title: title.into(), ..self }
     }
 
-    /// These rows, and those of a table with the same head after them.
+    /// Appends the rows of a table with the same header.
     pub fn and(mut self, other: Self) -> Self {
         self.rows.extend(other.rows);
         self
@@ -47,7 +48,7 @@ impl Table {
         self.notes.push(text.into());
     }
 
-    /// The table as Markdown: the first column to the left, figures to the right.
+    /// Renders the table as Markdown, with the first column left-aligned and the others right-aligned.
     pub fn markdown(&self) -> String {
         let mut out = format!("## {}\n\n| {} |\n|---|", self.title, self.header.join(" | "));
         out.push_str(&"---:|".repeat(self.header.len().saturating_sub(1)));
@@ -63,7 +64,7 @@ impl Table {
     }
 }
 
-/// The middle of some measurements, NaN of none.
+/// Returns the median, or NaN if there are no values.
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -74,12 +75,12 @@ pub fn median(values: &[f64]) -> f64 {
     }
 }
 
-/// A ratio, with two digits.
+/// Formats a ratio with two decimal places.
 pub fn ratio(a: f64, b: f64) -> String {
     if b > 0.0 && a.is_finite() { format!("{:.2}x", a / b) } else { "-".into() }
 }
 
-/// Processor, memory and system of this machine, in one line.
+/// Describes this machine's CPU, memory and kernel in one line.
 pub fn machine() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let field = |text: &str, name: &str| {

@@ -1,6 +1,6 @@
-//! The two servers that are compared: Atoll and PostgreSQL, each a process of its own on a temporary directory.
+//! The servers under comparison, Atoll and PostgreSQL. Each runs as a separate process in a temporary directory.
 //!
-//! Both run with the settings that they ship with, so commits are durable on both. They are stopped when dropped.
+//! Both use their default settings, so commits are durable on both. A server is stopped when it is dropped.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -12,53 +12,53 @@ use atoll_cli::client::{ClientError, Target};
 use atoll_cli::free_port::free_port;
 use tempfile::TempDir;
 
-/// How long a server may take to answer.
+/// Timeout for a server to start accepting connections.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long it may take to stop.
+/// Timeout for a server to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server under test.
 pub struct Server {
-    /// Its name in the tables.
+    /// The name shown in result tables.
     pub name: &'static str,
-    /// Where it answers.
+    /// The connection parameters.
     pub target: Target,
-    /// Its port on this machine, for programs that are started against it.
+    /// The local SQL port, for external programs.
     pub port: u16,
-    /// The same for HTTP; 0: there is none.
+    /// The local HTTP port, or 0 if there is none.
     pub http_port: u16,
-    /// If it was started here.
+    /// The process, if the benchmark started it.
     pub process: Option<Process>,
 }
 
-/// A server's process, with its directory.
+/// A server process and its data directory.
 pub struct Process {
     command: Command,
     child: Child,
-    /// What has it end in order.
+    /// The signal that stops the process.
     signal: &'static str,
     _data: TempDir,
 }
 
 impl Process {
-    /// Starts one.
+    /// Spawns the process.
     pub fn start(mut command: Command, signal: &'static str, data: TempDir) -> io::Result<Self> {
         let child = command.stdin(Stdio::null()).spawn()?;
         Ok(Self { command, child, signal, _data: data })
     }
 
-    /// Its number.
+    /// Returns the process ID.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// SIGKILL.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) -> io::Result<()> {
         self.child.kill()?;
         self.child.wait().map(drop)
     }
 
-    /// Starts it again, if it has ended.
+    /// Restarts the process if it has exited.
     pub fn revive(&mut self) -> io::Result<()> {
         if self.child.try_wait()?.is_some() {
             self.child = self.command.spawn()?;
@@ -67,46 +67,46 @@ impl Process {
     }
 }
 
-/// Why a server could not be had.
+/// An error from starting a server.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// No directory with PostgreSQL's programs.
-    #[error("PostgreSQL's programs were not found: install postgresql, or name their directory with --pg-bin")]
+    /// The PostgreSQL binaries were not found.
+    #[error("could not find the PostgreSQL binaries; install postgresql or specify their directory with --pg-bin")]
     NoPostgres,
     /// PostgreSQL refuses to run as root, and there is no user `postgres` to run it as.
-    #[error("PostgreSQL does not run as root, and there is no user `postgres` here")]
+    #[error("cannot run PostgreSQL as root, and user \"postgres\" does not exist")]
     NoUser,
     /// A program failed.
     #[error("{program} failed: {output}")]
     Program {
-        /// Which.
+        /// The program name.
         program: String,
-        /// What it said.
+        /// The program's error output.
         output: String,
     },
-    /// The server did not answer in time.
-    #[error("{name} did not answer in {} s: {source}", START_TIMEOUT.as_secs())]
+    /// The server did not accept connections in time.
+    #[error("{name} did not respond within {} s: {source}", START_TIMEOUT.as_secs())]
     Silent {
-        /// Which.
+        /// The server name.
         name: &'static str,
-        /// The last attempt's error.
+        /// The error of the last connection attempt.
         source: ClientError,
     },
-    /// The system refused something.
+    /// An operating system error.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// An address of ours does not parse.
+    /// A generated connection string is invalid.
     #[error(transparent)]
     Client(#[from] ClientError),
 }
 
 impl Server {
-    /// Starts this very program as a server with default settings.
+    /// Starts the current executable as a server with default settings.
     pub async fn atoll() -> Result<Self, ServerError> {
         Self::atoll_with(&[]).await
     }
 
-    /// The same, but for these flags.
+    /// Starts the current executable as a server with additional flags.
     pub async fn atoll_with(flags: &[&str]) -> Result<Self, ServerError> {
         let data = tempfile::Builder::new().prefix("atoll-bench-").tempdir()?;
         let (port, http_port) = (free_port()?, free_port()?);
@@ -122,7 +122,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts a fresh PostgreSQL with default settings but these.
+    /// Starts a new PostgreSQL server, overriding the defaults with `settings`.
     pub async fn postgres(bin: Option<&Path>, settings: &[&str]) -> Result<Self, ServerError> {
         let bin = postgres_bin(bin)?;
         let data = tempfile::Builder::new().prefix("atoll-bench-pg-").tempdir()?;
@@ -156,7 +156,7 @@ impl Server {
         Self::ready("PostgreSQL", port, command, data, "postgres").await
     }
 
-    /// One that somebody else has started, and stops.
+    /// Creates a handle to a server that is started and stopped elsewhere.
     pub fn running(name: &'static str, target: Target, port: u16) -> Self {
         Self { name, target, port, http_port: 0, process: None }
     }
@@ -169,7 +169,7 @@ impl Server {
         database: &str,
     ) -> Result<Self, ServerError> {
         let target = Target::parse(&format!("postgres://atoll@127.0.0.1:{port}/{database}"))?;
-        // SIGINT is a fast shutdown to PostgreSQL and a graceful one to Atoll.
+        // SIGINT requests a fast shutdown in PostgreSQL and a graceful one in Atoll.
         let server = Self { name, target, port, http_port: 0, process: Some(Process::start(command, "-INT", data)?) };
         let began = Instant::now();
         loop {
@@ -186,22 +186,22 @@ impl Server {
         }
     }
 
-    /// How one of its databases is reached.
+    /// Returns the URL of one of the server's databases.
     pub fn url(&self, database: &str) -> String {
         format!("postgres://atoll@127.0.0.1:{}/{database}", self.port)
     }
 
-    /// The name of the database.
+    /// Returns the database name.
     pub fn database(&self) -> &str {
         self.target.database()
     }
 
-    /// Its process, if it was started here.
+    /// Returns the process ID, if the benchmark started the server.
     pub fn process(&self) -> Option<u32> {
         self.process.as_ref().map(Process::id)
     }
 
-    /// The memory that its processes hold, in bytes, as far as `/proc` tells.
+    /// Returns the resident memory of the server process in bytes, from `/proc`.
     pub fn memory(&self) -> Option<u64> {
         let pid = self.process()?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
@@ -213,7 +213,7 @@ impl Server {
 impl Drop for Process {
     fn drop(&mut self) {
         let child = &mut self.child;
-        // The number of one that has ended may be another's by now.
+        // Do not signal an exited process, because its ID may have been reused.
         if !matches!(child.try_wait(), Ok(None)) {
             return;
         }
@@ -230,18 +230,18 @@ impl Drop for Process {
     }
 }
 
-/// The processor time that a process has used; NaN where `/proc` does not tell.
+/// Returns the CPU time that a process has used, or NaN if `/proc` does not report it.
 pub fn processor_seconds(process: Option<u32>) -> f64 {
     let used = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", process?)).ok()?;
-        // Behind its name: in user and in kernel mode, in hundredths of a second.
+        // The fields after the name include user and system time, in hundredths of a second.
         let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
         ticks.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()
     };
     used().map_or(f64::NAN, |ticks| ticks / 100.0)
 }
 
-/// The directory of PostgreSQL's programs.
+/// Returns the directory of the PostgreSQL binaries.
 pub fn postgres_bin(given: Option<&Path>) -> Result<PathBuf, ServerError> {
     if let Some(given) = given {
         return Ok(given.to_owned());
@@ -249,12 +249,12 @@ pub fn postgres_bin(given: Option<&Path>) -> Result<PathBuf, ServerError> {
     let mut found: Vec<PathBuf> = glob::glob("/usr/lib/postgresql/*/bin/postgres")
         .map(|paths| paths.flatten().filter_map(|p| p.parent().map(Path::to_owned)).collect())
         .unwrap_or_default();
-    // 15 is the version that the figures are promised against.
+    // Prefer version 15, which the published results use.
     found.sort_by_key(|p| p.components().any(|c| c.as_os_str() == "15"));
     found.pop().ok_or(ServerError::NoPostgres)
 }
 
-/// For root: the user that PostgreSQL runs as, made the owner of `directory`.
+/// When running as root, makes the user `postgres` the owner of `directory` and returns its UID and GID.
 pub fn postgres_user(directory: &Path) -> Result<Option<(u32, u32)>, ServerError> {
     use std::os::unix::fs::{MetadataExt, chown};
     if std::fs::metadata("/proc/self").map(|m| m.uid()).unwrap_or(1) != 0 {

@@ -1,7 +1,7 @@
-//! Atoll over two PostgreSQL servers: beside one of them alone, and beside `postgres_fdw` over the tables of both.
+//! Benchmarks Atoll over two PostgreSQL servers, compared with one server alone and with `postgres_fdw` over both.
 //!
-//! Invariant: all read the same tables, which Atoll has adopted; the servers have default settings, but for the prepared
-//! transactions that a commit over both needs.
+//! Invariant: all variants read the same tables, which Atoll has adopted. The servers use default settings, except that
+//! prepared transactions are enabled for two-phase commit.
 
 use std::time::Instant;
 
@@ -23,7 +23,8 @@ const ATOLL: &str = include_str!("sites/atoll.sql");
 const POSTGRES_FDW: &str = include_str!("sites/postgres_fdw.sql");
 const QUERIES: &str = include_str!("sites/queries.sql");
 
-/// `postgres_fdw` as it comes, and with what its manual and PostgreSQL's have for such queries: options of the servers, settings.
+/// `postgres_fdw` with its defaults, and tuned as the PostgreSQL manual recommends. Each entry has a database name,
+/// server options and settings.
 const VARIANTS: [(&str, &str, &str); 2] = [
     ("fdw", "", ""),
     (
@@ -34,11 +35,11 @@ const VARIANTS: [(&str, &str, &str); 2] = [
     ),
 ];
 
-/// The layouts of tables that are measured against one server's: at the same server, and over both.
+/// Table placements to compare with a single server: on that server, and fragmented over both.
 pub const ONE_SITE: &str = "WITH (sites = 'a')";
 pub const FRAGMENTS: &str = "WITH (fragments = 2, sites = 'a, b')";
 
-/// Runs it. `scale`: of the demo's data, 1 is a million readings.
+/// Runs the external database benchmarks. `scale` is that of the demo data, where 1 is a million reads.
 pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchError> {
     let settings = ["max_prepared_transactions=100"];
     let a = Server::postgres(Some(options.bin), &settings).await?;
@@ -67,11 +68,11 @@ pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchE
     pgbench::fill(&a, Layout::default(), options.scale).await?;
     pgbench::fill(&atoll, Layout::all(ONE_SITE), options.scale).await?;
     run_all(&mut connect(&a, "site").await?, "VACUUM ANALYZE").await?;
-    let title = format!("Point reads, scale {}, through Atoll and at the server itself", options.scale);
+    let title = format!("Point reads, scale {}, through Atoll vs. direct", options.scale);
     let through = pgbench::measure(both, &[pgbench::SELECT_ONLY], options, title)?;
     pgbench::fill(&atoll, Layout::all(FRAGMENTS), options.scale).await?;
     vacuum([&a, &b]).await?;
-    let title = format!("pgbench, scale {}, over two PostgreSQL servers beside one alone", options.scale);
+    let title = format!("pgbench, scale {}, two PostgreSQL servers vs. one", options.scale);
     let transactions = pgbench::measure(both, &pgbench::RUNS, options, title)?;
     let by_layout = tpcb::measure(both, [&a, &b], options).await?;
     pgbench::fill(&b, Layout::default(), options.scale).await?;
@@ -84,11 +85,11 @@ pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchE
         transactions,
         by_layout,
         bound,
-        copies.called("COPY into two PostgreSQL servers beside one alone"),
+        copies.called("COPY into two PostgreSQL servers vs. one"),
     ])
 }
 
-/// Lets the servers tidy up after a load.
+/// Runs VACUUM ANALYZE on the servers after a load.
 pub async fn vacuum(sites: [&Server; 2]) -> Result<(), BenchError> {
     for server in sites {
         run_all(&mut connect(server, "site").await?, "VACUUM ANALYZE").await?;
@@ -96,7 +97,7 @@ pub async fn vacuum(sites: [&Server; 2]) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// The queries, by Atoll and by `postgres_fdw`, which is a database of server `a`.
+/// Compares the queries on Atoll and on `postgres_fdw`, which runs in a database of server `a`.
 async fn compare(
     a: &Server,
     atoll: &Server,
@@ -124,17 +125,17 @@ async fn compare(
         run_all(&mut fdw, settings).await?;
         run_all(&mut fdw, "ANALYZE").await?;
         fdw.close().await;
-        // With the settings of its database.
+        // Reconnect to pick up the database's settings.
         clients.push((database, connect(a, database).await?));
     }
     let mut table = Table::new(
-        format!("Queries over two PostgreSQL servers, {} readings", term::thousands(scale.reads)),
-        &["query", "Atoll, ms", "postgres_fdw, ms", "times as fast", "tuned, ms", "times as fast", "answers"],
+        format!("Queries over two PostgreSQL servers, {} rows in reads", term::thousands(scale.reads)),
+        &["query", "Atoll, ms", "postgres_fdw, ms", "speedup", "tuned, ms", "speedup", "results"],
     );
     for (name, sql) in queries() {
         let mut answers: [Option<QueryResult>; 3] = [None, None, None];
         let mut ms = [Vec::new(), Vec::new(), Vec::new()];
-        // One run more than is counted: the first finds cold caches on both.
+        // Round 0 warms the caches and is not counted.
         for round in 0..=rounds {
             for (i, (who, client)) in clients.iter_mut().enumerate() {
                 term::say(format_args!("sites: {name}: {who}"));
@@ -163,8 +164,9 @@ async fn compare(
         ]);
     }
     table.note(format!(
-        "Median of {rounds} rounds after one that is not counted, in turn; one connection. postgres_fdw has declarative partitions; tuned: \
-         with fetch_size 10000, async_capable, use_remote_estimate, and partition-wise joins and aggregates."
+        "Median of {rounds} alternating rounds after one warm-up round, on one connection. postgres_fdw uses \
+declarative partitions. The tuned variant adds fetch_size 10000, async_capable, use_remote_estimate, \
+and partitionwise joins and aggregates."
     ));
     Ok(table)
 }
@@ -181,7 +183,7 @@ async fn run_all(client: &mut Client, sql: &str) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Each with its name, which is the comment before it.
+/// Returns the queries, each named by the comment before it.
 fn queries() -> impl Iterator<Item = (&'static str, &'static str)> {
     QUERIES.split("-- ").filter_map(|part| part.split_once('\n')).map(|(name, sql)| (name.trim(), sql.trim()))
 }

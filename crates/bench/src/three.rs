@@ -1,4 +1,4 @@
-//! A cluster of three processes on this machine, and how servers are asked and waited for.
+//! Starts a local three-node cluster, and provides helpers to query and wait for servers.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,12 @@ use atoll_cli::free_port::free_port;
 use super::servers::Server;
 use super::{BenchError, wrong};
 
-/// How long servers may take for what they do by themselves.
+/// Timeout for the servers' background work, such as joining or failover.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// The sites of three nodes.
+/// The site names of the three nodes.
 pub const NODE_SITES: [&str; 3] = ["main", "node2", "node3"];
 
-/// Tries until it succeeds.
+/// Retries `attempt` until it succeeds or the timeout expires.
 pub async fn until<T>(mut attempt: impl AsyncFnMut() -> Result<T, BenchError>) -> Result<T, BenchError> {
     let began = Instant::now();
     loop {
@@ -23,7 +23,7 @@ pub async fn until<T>(mut attempt: impl AsyncFnMut() -> Result<T, BenchError>) -
     }
 }
 
-/// The first value of each row of an answer.
+/// Runs a query and returns the first value of each row.
 pub async fn ask(server: &Server, sql: &str) -> Result<Vec<String>, BenchError> {
     let mut client = server.target.connect().await?;
     let rows = client.query(sql).await?.rows;
@@ -31,10 +31,14 @@ pub async fn ask(server: &Server, sql: &str) -> Result<Vec<String>, BenchError> 
     Ok(rows.iter().map(|row| row.get(0).unwrap_or_default().into_owned()).collect())
 }
 
-/// Fails unless a query counts so many.
+/// Fails unless a query returns the count `expected`.
 pub async fn counts(server: &Server, sql: &str, expected: usize) -> Result<(), BenchError> {
     let found = ask(server, sql).await?.concat();
-    if found == expected.to_string() { Ok(()) } else { Err(wrong(format!("{sql}: {found}, not {expected}"))) }
+    if found == expected.to_string() {
+        Ok(())
+    } else {
+        Err(wrong(format!("{sql}: expected {expected}, found {found}")))
+    }
 }
 
 /// Starts a cluster of three nodes, which share `memory` bytes.

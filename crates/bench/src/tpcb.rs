@@ -1,8 +1,9 @@
-//! TPC-B over two sites, beside one PostgreSQL server: what it costs depends on where the tables are, as that decides how many transactions write at
-//! both.
+//! Compares TPC-B over two sites with one PostgreSQL server. The cost depends on the table placement, which determines
+//! how many transactions write at both sites.
 //!
-//! pgbench's script ("TPC-B (sort of)") takes any account, so with the accounts at two sites at least every second transaction writes at both. TPC-B's
-//! standard has 85 of 100 accounts belong to the branch at which the transaction is: split by branch, about one transaction in 12 does.
+//! pgbench's script ("TPC-B (sort of)") picks any account, so with the accounts at two sites, at least half of the
+//! transactions write at both. In standard TPC-B, 85% of the accounts belong to the transaction's branch. With the
+//! tables split by branch, about one transaction in 12 writes at both.
 
 use super::BenchError;
 use super::pgbench::{self, Layout, Options, TPC_B, fill_tables, tables_by_branch};
@@ -12,19 +13,20 @@ use super::sites::{FRAGMENTS, ONE_SITE, vacuum};
 
 const STANDARD: &str = include_str!("sites/tpcb.sql");
 
-/// Layouts for pgbench's script: where the accounts are, and the three other tables.
+/// Placements of the accounts and the other three tables for pgbench's script.
 const LAYOUTS: [(&str, Layout<'_>); 2] = [
     (
-        "pgbench's script; two PostgreSQL servers, the accounts at both, the rest at one",
+        "pgbench script; two PostgreSQL servers, accounts on both, other tables on one",
         Layout { accounts: FRAGMENTS, others: ONE_SITE },
     ),
     (
-        "pgbench's script; a PostgreSQL server and an embedded site, the accounts at both, the rest embedded",
+        "pgbench script; one PostgreSQL server and an embedded site, accounts on both, other tables embedded",
         Layout { accounts: "WITH (fragments = 2, sites = 'a, main')", others: "WITH (sites = 'main')" },
     ),
 ];
 
-/// Runs it against Atoll and a PostgreSQL server, which has the tables already. Atoll's sites `a` and `b` are the servers `sites`.
+/// Runs TPC-B against Atoll and against a PostgreSQL server whose tables are already loaded. `sites` are the servers
+/// behind Atoll's sites `a` and `b`.
 pub async fn measure(both: [&Server; 2], sites: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
     let directory = tempfile::TempDir::with_prefix("atoll-bench-tpcb-")?;
     let script = directory.path().join("tpcb.sql");
@@ -35,7 +37,7 @@ pub async fn measure(both: [&Server; 2], sites: [&Server; 2], options: &Options<
 
     let mut runs: Vec<_> = LAYOUTS.iter().map(|(name, layout)| (*name, usual, layout.tables())).collect();
     let by_branch = tables_by_branch(&["a", "b"], options.scale);
-    runs.push(("TPC-B's choice of accounts; two PostgreSQL servers, split by branch", &standard, by_branch));
+    runs.push(("standard TPC-B account selection; two PostgreSQL servers, split by branch", &standard, by_branch));
     let mut measured = vec![];
     for (name, arguments, tables) in runs {
         fill_tables(both[0], &tables, options.scale).await?;

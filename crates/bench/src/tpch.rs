@@ -1,6 +1,6 @@
-//! TPC-H: its 22 queries with the validation parameters, on both servers, times and answers compared.
+//! Runs the 22 TPC-H queries with the validation parameters on both servers, and compares times and results.
 //!
-//! Not an audited TPC result: the refresh functions and the throughput test are left out.
+//! This is not an audited TPC result, because the refresh functions and the throughput test are omitted.
 
 use std::fmt::Display;
 use std::time::Instant;
@@ -20,27 +20,27 @@ use super::servers::Server;
 
 const SCHEMA: &str = include_str!("tpch/schema.sql");
 const QUERIES: &str = include_str!("tpch/queries.sql");
-/// How far two numbers may lie apart, relatively: averages are rounded to different digits.
+/// Relative tolerance for comparing numbers, because the servers round averages to different scales.
 const TOLERANCE: f64 = 1e-4;
-/// Rows of one COPY: a transaction's changes have to fit into memory.
+/// Rows per COPY. A transaction's changes must fit in memory.
 const TRANSACTION: u64 = 1_000_000;
-/// Bytes of rows gathered before they are sent.
+/// Bytes to buffer before sending.
 const CHUNK: usize = 1 << 20;
 
-/// Runs it.
+/// Runs the TPC-H benchmark.
 pub async fn run(servers: [&Server; 2], scale: f64, rounds: u32) -> Result<Table, BenchError> {
     for server in servers {
         load(server, scale).await?;
     }
     let mut table =
-        Table::new(format!("TPC-H, scale {scale}"), &["query", "Atoll, ms", "PostgreSQL, ms", "time ratio", "answers"]);
+        Table::new(format!("TPC-H, scale {scale}"), &["query", "Atoll, ms", "PostgreSQL, ms", "time ratio", "results"]);
     let (mut totals, mut firsts, mut differing) = ([0.0, 0.0], [0.0, 0.0], 0);
     let mut clients = [servers[0].target.connect().await?, servers[1].target.connect().await?];
     for (name, sql) in queries(scale) {
         let mut answers: [Option<QueryResult>; 2] = [None, None];
         let mut ms = [Vec::new(), Vec::new()];
         let mut error = None;
-        // One run more than is counted: the first finds cold caches on both.
+        // Round 0 warms the caches and is not counted.
         'rounds: for round in 0..=rounds {
             for i in 0..2 {
                 term::say(format_args!("TPC-H {name}: {}", servers[i].name));
@@ -77,11 +77,11 @@ pub async fn run(servers: [&Server; 2], scale: f64, rounds: u32) -> Result<Table
         format!("{:.1}", totals[0]),
         format!("{:.1}", totals[1]),
         ratio(totals[0], totals[1]),
-        format!("{} of 22 same", 22 - differing),
+        format!("{} of 22 match", 22 - differing),
     ]);
     table.note(format!(
-        "Median of {rounds} rounds after one that is not counted, the servers in turn; less time is better. One connection. The \
-         rounds that are not counted took {:.1} ms and {:.1} ms.",
+        "Median of {rounds} rounds after one warm-up round, alternating between the servers, on one \
+connection. Lower is better. The warm-up rounds took {:.1} ms and {:.1} ms.",
         firsts[0], firsts[1]
     ));
     Ok(table)
@@ -145,8 +145,7 @@ async fn copy(client: &mut Client, table: &str, rows: impl Iterator<Item = impl 
     Ok(())
 }
 
-/// The first difference between two answers, if there is one.
-/// How two answers differ.
+/// Describes the first difference between two results, if any.
 pub fn difference(a: &QueryResult, b: &QueryResult) -> Option<String> {
     if a.rows.len() != b.rows.len() {
         return Some(format!("{} rows, not {}", a.rows.len(), b.rows.len()));

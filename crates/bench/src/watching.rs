@@ -1,6 +1,6 @@
-//! What it costs to watch a server: statistics, metrics that are scraped each second, and a console that is open.
+//! Measures the overhead of monitoring: statement statistics, a metrics scrape every second, and an open console.
 //!
-//! Invariant: what is compared is the processor time of the server for a statement of `pgbench -S`, in rounds that alternate.
+//! Invariant: the compared value is the server's CPU time per `pgbench -S` statement, measured in alternating rounds.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::pgbench::{self, Layout, Options};
 use super::report::{Table, median};
 use super::servers::{Server, processor_seconds};
 
-/// What the console's first screen asks, and every how many seconds.
+/// The queries of the console's first screen, each with its interval in seconds.
 const CONSOLE: [(u32, &str); 9] = [
     (2, "SELECT * FROM atoll.nodes ORDER BY node"),
     (
@@ -29,7 +29,7 @@ const CONSOLE: [(u32, &str); 9] = [
     (10, "SELECT current_user"),
 ];
 
-/// Runs it.
+/// Runs the monitoring overhead benchmark.
 pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let servers = [Server::atoll_with(&["--statistics", "false"]).await?, Server::atoll().await?];
     for server in &servers {
@@ -47,15 +47,19 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
             watcher.await.map_err(|error| BenchError::Wrong(error.to_string()))??;
         }
     }
-    let header = ["server", "processor µs for a statement", "least", "most", "more"];
-    let mut table = Table::new("Watching a server under pgbench -S", &header);
-    for (name, rounds) in ["statistics off, not watched", "statistics, metrics and console"].into_iter().zip(&micros) {
+    let header = ["server", "CPU µs per statement", "min", "max", "overhead"];
+    let mut table = Table::new("Monitoring overhead under pgbench -S", &header);
+    for (name, rounds) in ["statistics off, not monitored", "statistics, metrics and console"].into_iter().zip(&micros)
+    {
         let spread = [f64::min, f64::max].map(|pick| rounds.iter().copied().fold(f64::NAN, pick));
         let figures = [median(rounds)].into_iter().chain(spread).map(|micros| format!("{micros:.2}"));
         let more = format!("{:+.1} %", 100.0 * (median(rounds) / median(&micros[0]) - 1.0));
         table.row([name.to_owned()].into_iter().chain(figures).chain([more]));
     }
-    table.note(format!("Median of {} rounds of {} s, in turn; prepared, 8 clients.", options.rounds, options.seconds));
+    table.note(format!(
+        "Median of {} alternating rounds of {} s; prepared, 8 clients.",
+        options.rounds, options.seconds
+    ));
     Ok(table)
 }
 

@@ -1,12 +1,12 @@
-//! Ports for servers that other processes have to be told of before they listen.
+//! Picks free ports for servers whose address other processes need before the server starts.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 
-/// Below the range from which the system gives ports to clients, which would take them before the server listens.
+/// Below the ephemeral port range, so that outgoing connections do not take the port before the server binds it.
 const RANGE: std::ops::Range<u16> = 12_000..32_000;
 
-/// A port of the loopback interface that nobody listens on at this moment.
+/// Returns a loopback port that is currently unused.
 pub fn free_port() -> io::Result<u16> {
     let mut last = None;
     for _ in 0..100 {

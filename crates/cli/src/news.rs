@@ -1,33 +1,34 @@
-//! The news platform's data, generated: the same rows for the same scale on every machine.
+//! Deterministic data generator for the news example. A given scale yields the same rows on every machine.
 //!
-//! Invariant: a row depends on its table and number alone, never on the order in which rows are made.
+//! Invariant: a row depends only on its table, its number and the scale, never on the order of generation.
 
 use std::io::Write;
 use std::sync::Arc;
 
-/// Rows in one COPY.
+/// Rows per COPY statement.
 const BATCH_ROWS: u64 = 10_000;
-/// Changing it changes every row.
+/// The random seed. Changing it changes every row.
 const SEED: u64 = 0x41_74_6f_6c_6c;
 /// 2026-01-01, in days since 1970-01-01.
 const FIRST_DAY: i64 = 20_454;
-/// The days over which articles are read.
+/// Length of the period in which articles are read.
 const DAYS: u64 = 90;
 const SECONDS_A_DAY: u64 = 86_400;
 
 /// The number of rows of each table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Scale {
-    /// Users.
+    /// Rows in `users`.
     pub users: u64,
-    /// Articles.
+    /// Rows in `articles`.
     pub articles: u64,
-    /// Readings.
+    /// Rows in `reads`.
     pub reads: u64,
 }
 
 impl Scale {
-    /// Scale 1 is 10,000 users, 10,000 articles and 1,000,000 readings; fractions are allowed.
+    /// Computes the row counts for a scale factor, which may be fractional. Scale 1 is 10,000 users, 10,000 articles
+    /// and 1,000,000 reads.
     pub fn of(scale: f64) -> Self {
         let rows = |n: f64| (n * scale).round().max(10.0) as u64;
         Self { users: rows(10_000.0), articles: rows(10_000.0), reads: rows(1_000_000.0) }
@@ -48,19 +49,19 @@ pub struct Batch {
 /// A generated table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Table {
-    /// Who reads.
+    /// The readers.
     Users,
-    /// What is read.
+    /// The articles.
     Articles,
-    /// Who read what, and when.
+    /// One row for each time a user read an article.
     Reads,
 }
 
 impl Table {
-    /// All of them, in the order in which they are loaded: a reading lies beside its user.
+    /// All tables in load order. Reads are colocated with their users, so users come first.
     pub const ALL: [Self; 3] = [Self::Users, Self::Articles, Self::Reads];
 
-    /// Its name.
+    /// Returns the table name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Users => "users",
@@ -69,7 +70,7 @@ impl Table {
         }
     }
 
-    /// Its number of rows.
+    /// Returns the number of rows at `scale`.
     pub fn rows(self, scale: Scale) -> u64 {
         match self {
             Self::Users => scale.users,
@@ -78,7 +79,7 @@ impl Table {
         }
     }
 
-    /// The COPY that takes its rows.
+    /// Returns the COPY statement that loads the table.
     pub fn copy_statement(self) -> Arc<str> {
         let columns = match self {
             Self::Users => {
@@ -91,7 +92,7 @@ impl Table {
         format!("COPY {} ({columns}) FROM STDIN WITH (FORMAT csv)", self.name()).into()
     }
 
-    /// Its rows, in batches.
+    /// Generates the rows in batches.
     pub fn batches(self, scale: Scale) -> impl Iterator<Item = Batch> {
         let rows = self.rows(scale);
         (0..rows).step_by(BATCH_ROWS as usize).map(move |first| {
@@ -155,7 +156,7 @@ fn article(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()
 }
 
 fn read(n: u64, scale: Scale, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
-    // Readings come in the order of time, with some noise; few articles are read often, most seldom.
+    // Reads are roughly in time order. Article popularity is skewed toward a few articles.
     let span = DAYS * SECONDS_A_DAY;
     let at = (n * (span - 3600) / scale.reads.max(1) + random.below(3600)).min(span - 1);
     let skewed = random.fraction().powi(3);
@@ -176,15 +177,15 @@ fn flag(on: bool) -> char {
     if on { 't' } else { 'f' }
 }
 
-/// `YYYY-MM-DD HH:MM:SS`, `seconds` after the first day moved by `days`.
+/// Formats the time `days` days and `seconds` seconds after `FIRST_DAY` as `YYYY-MM-DD HH:MM:SS`.
 fn timestamp(seconds: u64, days: i64) -> String {
     let (day, second) = (FIRST_DAY + days + (seconds / SECONDS_A_DAY) as i64, seconds % SECONDS_A_DAY);
     let (year, month, date) = civil(day);
     format!("{year}-{month:02}-{date:02} {:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
 }
 
-/// Year, month and day of a number of days since 1970-01-01, for days after it
-/// (Howard Hinnant, *chrono-compatible low-level date algorithms*).
+/// Converts non-negative days since 1970-01-01 to year, month and day (Howard Hinnant, *chrono-compatible low-level
+/// date algorithms*).
 fn civil(days: i64) -> (i64, i64, i64) {
     let z = days + 719_468;
     let era = z / 146_097;
@@ -196,13 +197,13 @@ fn civil(days: i64) -> (i64, i64, i64) {
     (yoe + era * 400 + i64::from(month <= 2), month, doy - (153 * mp + 2) / 5 + 1)
 }
 
-/// SplitMix64 (Steele, Lea and Flood, OOPSLA 2014), begun anew for each row.
+/// A SplitMix64 generator (Steele, Lea and Flood, OOPSLA 2014), seeded separately for each row.
 struct Random(u64);
 
 impl Random {
     fn new(table: Table, row: u64) -> Self {
         let mut random = Self(SEED ^ (table as u64 + 1).wrapping_mul(0xd6e8_feb8_6659_fd93));
-        // One step between table and row, so that the rows of two tables are unrelated.
+        // Advance once before mixing in the row number, so that rows of different tables are uncorrelated.
         let start = random.next();
         Self(start ^ row.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17))
     }
@@ -215,12 +216,12 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `n`. (The product's high half: biased by less than n / 2^64.)
+    /// Returns a number in `0..n`, using the high half of the product. The bias is less than n / 2^64.
     fn below(&mut self, n: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(n)) >> 64) as u64
     }
 
-    /// A number from 0 to 1, without 1.
+    /// Returns a number in `0.0..1.0`.
     fn fraction(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1u64 << 53) as f64
     }

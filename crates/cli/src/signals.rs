@@ -5,22 +5,23 @@ use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Signals that come so close together are one request: a shell tells all processes that it has started together, and one of these may pass it on.
+/// Signals within this interval count as one request. A shell signals a whole process group, and a member of the group
+/// may forward the signal.
 const ECHO: Duration = Duration::from_secs(1);
 
-/// The signals that end a server.
+/// The signals that stop a server.
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl StopSignals {
-    /// Listens from now on; a signal that comes before [`Self::next`] is kept.
+    /// Starts listening. A signal that arrives before [`Self::next`] is called is not lost.
     pub fn listen() -> io::Result<Self> {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
-    /// Waits for the next of them, and says which it was.
+    /// Waits for the next signal and returns its name.
     pub async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.interrupt.recv() => "SIGINT",
@@ -28,7 +29,7 @@ impl StopSignals {
         }
     }
 
-    /// Waits for another request after one that has come just now.
+    /// Waits for a second stop request, ignoring duplicates of the signal that just arrived.
     pub async fn again(&mut self) -> &'static str {
         let before = Instant::now();
         loop {

@@ -1,11 +1,12 @@
-//! What the program says to a person: messages on standard error, coloured only on a terminal.
+//! User-facing messages. They go to standard error and are coloured only on a terminal.
 //!
-//! Invariant: standard output carries results alone, so that it can be piped; a closed pipe is never a panic.
+//! Invariant: standard output contains only results, so that it can be piped. A closed pipe never causes a panic.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
-/// Whether a stream takes colour: it is a terminal, and `NO_COLOR` is not set (<https://no-color.org>).
+/// Returns true if `stream` should use colour: it is a terminal, `NO_COLOR` is not set (<https://no-color.org>), and
+/// `TERM` is not `dumb`.
 pub fn colours(stream: &impl IsTerminal) -> bool {
     stream.is_terminal()
         && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty())
@@ -14,7 +15,7 @@ pub fn colours(stream: &impl IsTerminal) -> bool {
 
 /// Writes one line to standard error.
 pub fn say(line: impl Display) {
-    // Nobody is left to tell when standard error is closed.
+    // There is nowhere to report a failure to write to standard error.
     let _ = writeln!(io::stderr().lock(), "{line}");
 }
 
@@ -28,17 +29,17 @@ pub fn fail(message: impl Display) {
     }
 }
 
-/// `text` in bold where `on` is true.
+/// Formats `text` in bold if `on` is true.
 pub fn bold(text: impl Display, on: bool) -> String {
     if on { format!("\x1b[1m{text}\x1b[0m") } else { text.to_string() }
 }
 
-/// `text` dimmed where `on` is true.
+/// Formats `text` dimmed if `on` is true.
 pub fn dim(text: impl Display, on: bool) -> String {
     if on { format!("\x1b[2m{text}\x1b[0m") } else { text.to_string() }
 }
 
-/// `1234567` as `1,234,567`.
+/// Formats a number with thousands separators, such as `1,234,567`.
 pub fn thousands(n: u64) -> String {
     let digits = n.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);

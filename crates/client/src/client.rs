@@ -1,7 +1,7 @@
-//! A client: one session over all nodes.
+//! The client: one logical session across all nodes.
 //!
-//! Invariants: all attempts at a write to a leaderless table have one request id; another write is not sent again once it may have been made. The session's clock
-//! goes with every statement, to whichever node.
+//! Invariants: all attempts of a write to a leaderless table use the same request ID. Any other write is not retried
+//! once it may have been applied. The session clock is sent with every statement, on any node.
 
 use crate::connection::{Attempt, Connection, Settings};
 use crate::map::Map;
@@ -16,28 +16,30 @@ use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Config, NoTls, Row, Socket};
 
-/// Tables whose maps are kept.
+/// Maximum number of cached routing maps.
 const MAX_MAPS: usize = 1024;
 
-/// A map is asked for again no sooner: a statement over all nodes is forwarded with every map.
+/// Minimum interval between refreshes of a map. A statement that spans all nodes is forwarded even when the map is
+/// current.
 const MAP_REST: Duration = Duration::from_millis(500);
 
-/// And no later, for copies that have come beside the known ones, of which no notice tells.
+/// Maximum age of a cached map. Refreshing discovers added replicas, which cause no forwarding notice.
 const MAP_AGE: Duration = Duration::from_secs(60);
 
-/// Between attempts, when each node has had one.
+/// Delay between attempts, once every node has been tried.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How a client behaves.
+/// Client configuration.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Whether reads go to all nodes that have a copy in turn, or to the one that takes the writes. On by default.
+    /// Whether reads are balanced across all nodes with a replica, or sent to the node that receives the writes. On by
+    /// default.
     pub balances_reads: bool,
-    /// Time for a node to take a connection. 3 s by default.
+    /// Timeout for connecting to a node. 3 s by default.
     pub connect_timeout: Duration,
-    /// Time for a node to answer a statement. 15 s by default.
+    /// Timeout for one attempt of a statement. 15 s by default.
     pub attempt_timeout: Duration,
-    /// For how long new attempts at a statement are begun. 30 s by default.
+    /// Time after which a statement is no longer retried. 30 s by default.
     pub patience: Duration,
 }
 
@@ -48,57 +50,58 @@ impl Default for Options {
     }
 }
 
-/// A write that was made, once.
+/// The result of a write that was applied exactly once.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Written {
-    /// How many rows it has changed; `None`: that is not known, as an attempt whose answer was lost has changed them, or may have.
+    /// The number of rows changed. `None` if an earlier attempt, whose response was lost, changed them or may have.
     pub count: Option<u64>,
-    /// What RETURNING gives; nothing where `count` is not known.
+    /// The rows from RETURNING. Empty if `count` is `None`.
     pub rows: Vec<Row>,
-    /// Of a write to a leaderless table whose `count` is known and not 0.
+    /// The acknowledgment counts. Present for a write to a leaderless table if `count` is known and nonzero.
     pub achieved: Option<Achieved>,
 }
 
-/// How many have had a write on disk when it was acknowledged.
+/// The number of durable acknowledgments that a write had when it was confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Achieved {
-    /// Copies.
+    /// Acknowledgments from replicas.
     pub natural: u32,
-    /// Sites that stand in for copies.
+    /// Acknowledgments from sites that store hints for unavailable replicas.
     pub hinted: u32,
 }
 
 impl Achieved {
-    /// From `natural=2 hinted=0`.
+    /// Parses text such as `natural=2 hinted=0`.
     fn read(text: &str) -> Option<Achieved> {
         let number = |name| text.split(' ').find_map(|part| part.strip_prefix(name))?.parse().ok();
         Some(Achieved { natural: number("natural=")?, hinted: number("hinted=")? })
     }
 }
 
-/// What a client has met so far.
+/// Counters of a client's activity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Statistics {
-    /// Statements that each node has answered, in the order in which the nodes were given.
+    /// Successful statements per node, in the order in which the nodes were configured.
     pub answered: Vec<u64>,
-    /// Statements that came to a node without a copy of their rows.
+    /// Statements that were sent to a node without a replica of their rows.
     pub forwarded: u64,
-    /// Maps that were asked for.
+    /// The number of routing maps fetched.
     pub maps: u64,
-    /// Attempts beyond the first.
+    /// The number of retries.
     pub retries: u64,
 }
 
-/// A table's map, and when it is to be asked for again.
+/// A cached routing map and its expiry.
 struct Known {
     map: Arc<Map>,
     since: Instant,
     lasts: Duration,
 }
 
-/// One session at a cluster. It runs one statement at a time, each as a transaction; work that runs side by side takes a client each.
+/// A session with a cluster. Runs one statement at a time, each in its own transaction. Use one client per concurrent
+/// task.
 pub struct Client<T = NoTls> {
     nodes: Nodes<T>,
     options: Options,
@@ -107,7 +110,7 @@ pub struct Client<T = NoTls> {
     statistics: Statistics,
 }
 
-/// The attempts at one thing.
+/// The retry state of one operation.
 struct Attempts {
     until: Instant,
     made: usize,
@@ -118,50 +121,52 @@ where
     T: MakeTlsConnect<Socket> + Clone,
     T::Stream: Send + 'static,
 {
-    /// Connects to nodes of one cluster, each given by a configuration of its own. Those that do not answer are tried again later.
+    /// Connects to the nodes of one cluster, with one configuration per node. Unreachable nodes are retried later.
     ///
     /// # Errors
-    /// That of the first node, if none answers.
+    /// The first node's error, if no node is reachable.
     pub async fn connect(nodes: impl IntoIterator<Item = Config>, tls: T, options: Options) -> Result<Self, Error> {
         let nodes = Nodes::connect(nodes.into_iter().collect(), tls, options.connect_timeout).await?;
         let statistics = Statistics { answered: vec![0; nodes.count()], ..Statistics::default() };
         Ok(Client { nodes, options, maps: HashMap::new(), clock: String::new(), statistics })
     }
 
-    /// Runs a query, in a transaction that cannot write, at a node that has the key's rows.
+    /// Runs a query in a read-only transaction on a node that stores the rows of `key`.
     ///
     /// # Errors
-    /// Those of the query; the last one that was met, when the [patience](Options::patience) is over.
+    /// The query's error, or the last transient error once the [retry timeout](Options::patience) has expired.
     pub async fn read(&mut self, key: &Key, sql: &str, params: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, Error> {
         Ok(self.run(key, sql, params, true).await?.rows)
     }
 
-    /// Runs an INSERT, UPDATE or DELETE of the key's table, at a node that has the key's rows.
+    /// Runs an INSERT, UPDATE or DELETE on the table of `key`, on a node that stores its rows.
     ///
     /// # Errors
-    /// As [`Client::read`]; [`Error::Unknown`] if it may have been made all the same.
+    /// See [`Client::read`]. Returns [`Error::Unknown`] if the write may have been applied.
     pub async fn write(&mut self, key: &Key, sql: &str, params: &[&(dyn ToSql + Sync)]) -> Result<Written, Error> {
         self.run(key, sql, params, false).await
     }
 
-    /// The numbers of the nodes that have all rows of a key, the one that takes its writes first. None: no node has them all, or that is not known.
+    /// Returns the numbers of the nodes that store all rows of `key`, starting with the node that receives its writes.
+    /// The list is empty if no node stores them all, or if the placement is unknown.
     ///
     /// # Errors
-    /// Those of asking for the map; [`Error::Misuse`] for a key that does not fit its table.
+    /// An error from fetching the map, or [`Error::Misuse`] if the key does not match its table.
     pub async fn owners(&mut self, key: &Key) -> Result<Vec<u16>, Error> {
         let map = self.map(&key.table, &mut self.attempts()).await?;
         Ok(map.owners(key)?.into_iter().map(|node| node.0).collect())
     }
 
-    /// What this session has written and seen of leaderless tables, as `SHOW atoll.session_clock` tells it.
+    /// Returns the session clock, as `SHOW atoll.session_clock` reports it. It records what this session has written to
+    /// and read from leaderless tables.
     pub fn session_clock(&self) -> &str {
         &self.clock
     }
 
-    /// From now on this session sees all that another one had seen, by its clock.
+    /// Merges another session's clock into this one, so that this session sees everything that the other has seen.
     ///
     /// # Errors
-    /// 22023 for what is no clock.
+    /// 22023 for an invalid clock.
     pub async fn follow(&mut self, clock: &str) -> Result<(), Error> {
         let (mut attempts, own) = (self.attempts(), self.clock.clone());
         self.clock = loop {
@@ -174,7 +179,7 @@ where
         Ok(())
     }
 
-    /// What it has met so far.
+    /// Returns the client's counters.
     pub fn statistics(&self) -> &Statistics {
         &self.statistics
     }
@@ -191,7 +196,7 @@ where
         let map = self.map(&key.table, &mut attempts).await?;
         let owners: Vec<NodeId> = map.owners(key)?;
         let request_id = (!read_only && map.is_leaderless()).then(|| uuid::Uuid::new_v4().to_string());
-        // Whether an attempt may have been made.
+        // True once any attempt may have been applied.
         let mut is_in_doubt = false;
         loop {
             let at = self.nodes.choose(&owners, read_only && self.options.balances_reads);
@@ -208,13 +213,14 @@ where
             let [clock, last_write] = left.unwrap_or([settings.clock, String::new()]);
             self.clock = clock;
             self.statistics.forwarded += u64::from(is_forwarded);
-            // A table that refuses the request id may have replaced the one of the map.
+            // Refresh the map soon. If the request ID was rejected, the table may have been replaced since the map was
+            // fetched.
             if is_forwarded || request_id.is_some() && result.as_ref().is_err_and(Error::is_unsupported) {
                 self.maps.entry(key.table.clone()).and_modify(|known| known.lasts = MAP_REST);
             }
             let made_before = Written { count: None, rows: vec![], achieved: None };
             let error = match result {
-                // It finds nothing left to do, and so meets no request id.
+                // A retry that changes no rows does not check the request ID, so an earlier attempt may have succeeded.
                 Ok((_, 0)) if is_in_doubt => return Ok(made_before),
                 Ok((rows, count)) => {
                     self.statistics.answered[at] += 1;
@@ -231,7 +237,7 @@ where
         }
     }
 
-    /// The map of a table, which is asked for if it is not known or old.
+    /// Returns the routing map of a table, fetching it if it is missing or expired.
     async fn map(&mut self, table: &str, attempts: &mut Attempts) -> Result<Arc<Map>, Error> {
         if let Some(known) = self.maps.get(table).filter(|known| known.since.elapsed() < known.lasts) {
             return Ok(known.map.clone());
@@ -252,7 +258,7 @@ where
         Ok(map)
     }
 
-    /// Does something at a node, in the time of an attempt.
+    /// Runs `work` on a node's connection, subject to the attempt timeout.
     async fn at<R>(
         &mut self,
         at: usize,
@@ -274,10 +280,10 @@ where
         Attempts { until: Instant::now() + self.options.patience, made: 0 }
     }
 
-    /// Returns when it is time for another attempt.
+    /// Waits until the next attempt should start.
     ///
     /// # Errors
-    /// That of the last one, if there is to be none.
+    /// Returns `error` if it is not retryable or the deadline has passed.
     async fn again(&mut self, attempts: &mut Attempts, error: Error) -> Result<(), Error> {
         if !error.may_pass() || Instant::now() >= attempts.until {
             return Err(error);

@@ -1,7 +1,7 @@
-//! A connection to one node, and one attempt at a statement there.
+//! A connection to one node, and a single attempt of a statement on it.
 //!
-//! Invariant: the settings that a statement needs travel before it and what it has left behind after it, all in one round trip. Dropping the connection closes it,
-//! which cancels what runs.
+//! Invariant: the settings that a statement needs, the statement, and the query for the resulting session state are
+//! pipelined in one round trip. Dropping the connection closes it, which cancels any running statement.
 
 use crate::Error;
 use atoll_model::{ErrorKind, NodeId};
@@ -15,22 +15,22 @@ use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{AsyncMessage, Config, Row, SimpleQueryMessage, Socket, Statement};
 
-/// Prepared statements that a connection keeps.
+/// Maximum number of cached prepared statements per connection.
 const MAX_STATEMENTS: usize = 256;
 
 pub(crate) struct Connection {
     client: tokio_postgres::Client,
     task: JoinHandle<()>,
-    /// `None`: the process is a database by itself.
+    /// The node's number, or `None` for a standalone server.
     pub(crate) node: Option<NodeId>,
-    /// The node has said that it is not the owner.
+    /// Set when the node reports that it does not own the rows.
     has_forwarded: Arc<AtomicBool>,
     statements: HashMap<String, Statement>,
-    /// As they are set there; `None`: that is not known.
+    /// The session's current settings, or `None` if they are unknown.
     settings: Option<Settings>,
 }
 
-/// What a statement needs of its session.
+/// The session settings that a statement needs.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) read_only: bool,
@@ -38,11 +38,11 @@ pub(crate) struct Settings {
     pub(crate) clock: String,
 }
 
-/// What an attempt has come to.
+/// The outcome of one attempt.
 pub(crate) struct Attempt {
-    /// The rows, and how many were changed.
+    /// The returned rows and the number of affected rows.
     pub(crate) result: Result<(Vec<Row>, u64), Error>,
-    /// `atoll.session_clock` and `atoll.last_write` afterwards, if they were told.
+    /// The values of `atoll.session_clock` and `atoll.last_write` after the statement, if they could be read.
     pub(crate) left: Option<[String; 2]>,
 }
 
@@ -75,12 +75,12 @@ impl Connection {
         &self.client
     }
 
-    /// Whether the node has said that it is not the owner, since this was last asked.
+    /// Returns true if the node has sent a forwarding notice since the last call.
     pub(crate) fn take_forwarded(&self) -> bool {
         self.has_forwarded.swap(false, Ordering::Relaxed)
     }
 
-    /// Adds clocks to what the session there has seen: the sum.
+    /// Merges `clocks` into the session's clock and returns the result.
     pub(crate) async fn add_clocks(&mut self, clocks: [&str; 2]) -> Result<String, Error> {
         self.settings = None;
         let set = clocks.map(|clock| format!("SET atoll.session_clock = {}; ", literal(clock))).concat();
@@ -99,7 +99,7 @@ impl Connection {
         Ok(statement)
     }
 
-    /// Runs a statement.
+    /// Applies `settings`, runs a statement, and reads back the session state.
     pub(crate) async fn run(
         &mut self,
         statement: &Statement,
@@ -123,19 +123,19 @@ impl Connection {
         let (before, result, after): (_, Result<_, Error>, _) = futures::join!(before, itself, after);
         let left: Option<[String; 2]> = match (before, after) {
             (Ok(()), Ok(after)) => values(after).try_into().ok(),
-            // A write without a request id is to a table of which the clock says nothing.
+            // A write without a request ID targets a table that the clock does not cover.
             (Ok(()), Err(_)) if result.is_err() || !settings.read_only && settings.request_id.is_none() => None,
-            // It has run without its settings, or the next statement would run without its clock.
+            // Either the statement ran without its settings, or the next one would run with a stale clock.
             (Err(error), _) | (_, Err(error)) => {
                 let error = Error::from(error);
                 let may_have_written = !settings.read_only && result.as_ref().err().is_none_or(Error::leaves_doubt);
-                // After a loss the caller knows that, and may try again.
+                // For a lost connection, the caller already treats the outcome as unknown and may retry.
                 let error = if may_have_written && !error.is_loss() { Error::Unknown(error.into()) } else { error };
                 return Attempt { result: Err(error), left: None };
             }
         };
         if result.as_ref().is_err_and(|error| !error.may_pass() && !error.is_done_before()) {
-            // Their tables may have changed since they were prepared.
+            // The schema may have changed since the statements were prepared.
             self.statements.clear();
         }
         let clock = left.as_ref().map_or(&settings.clock, |[clock, _]| clock).clone();
@@ -151,7 +151,7 @@ impl Drop for Connection {
 }
 
 impl Settings {
-    /// The statements that lead from other settings to these.
+    /// Returns the SET statements that change `other` into these settings.
     fn changes_from(&self, other: Option<&Settings>) -> String {
         let mut sql = String::new();
         if other.is_none_or(|other| other.read_only != self.read_only) {
@@ -171,7 +171,7 @@ fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// The first value of each row.
+/// Returns the first value of each row.
 fn values(messages: Vec<SimpleQueryMessage>) -> Vec<String> {
     let first = |message| match message {
         SimpleQueryMessage::Row(row) => Some(row.try_get(0).ok().flatten().unwrap_or_default().to_owned()),

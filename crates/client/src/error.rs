@@ -1,30 +1,30 @@
-//! What a statement can end with, and what follows from that for another attempt.
+//! Driver errors, and their classification for retries.
 //!
-//! Invariant: after any error but [`Error::Unknown`], nothing is written.
+//! Invariant: after any error other than [`Error::Unknown`], nothing has been written.
 
 use atoll_model::ErrorKind;
 use atoll_model::leaderless::REQUEST_CONSTRAINT;
 use std::time::Duration;
 
-/// Why a statement has no answer.
+/// The reason why a statement failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A node has refused it, or the last one that was tried could not be reached.
+    /// A node returned an error, or the last node that was tried was unreachable.
     #[error(transparent)]
     Postgres(#[from] tokio_postgres::Error),
-    /// The last node that was tried has not answered in time.
-    #[error("no answer within {0:?}")]
+    /// The last node that was tried did not respond in time.
+    #[error("no response within {0:?}")]
     Timeout(Duration),
-    /// The write may have been made, or not.
-    #[error("it is not known whether the write was made: {0}")]
+    /// The write may or may not have been applied.
+    #[error("outcome of the write is unknown: {0}")]
     Unknown(#[source] Box<Error>),
-    /// The driver cannot be used in this way.
+    /// The driver was used incorrectly.
     #[error("{0}")]
     Misuse(String),
 }
 
-/// Errors after which the same statement may succeed.
+/// Transient errors, after which the same statement may succeed.
 const PASSING: [ErrorKind; 8] = [
     ErrorKind::SerializationFailure,
     ErrorKind::Deadlock,
@@ -37,7 +37,7 @@ const PASSING: [ErrorKind; 8] = [
 ];
 
 impl Error {
-    /// The code with which a node has refused the statement.
+    /// Returns the SQLSTATE if a node rejected the statement.
     pub fn sqlstate(&self) -> Option<&str> {
         match self {
             Error::Postgres(error) => error.code().map(|code| code.code()),
@@ -49,7 +49,7 @@ impl Error {
         self.sqlstate() == Some(kind.sqlstate())
     }
 
-    /// Whether the connection is gone, or silent.
+    /// Returns true if the connection was lost or timed out.
     pub(crate) fn is_loss(&self) -> bool {
         match self {
             Error::Timeout(_) => true,
@@ -61,27 +61,27 @@ impl Error {
         }
     }
 
-    /// Whether another attempt may succeed.
+    /// Returns true if another attempt may succeed.
     pub(crate) fn may_pass(&self) -> bool {
         self.is_loss() || PASSING.iter().any(|kind| self.is(*kind))
     }
 
-    /// Whether it should be made at another node. A conflict between transactions is the same at each.
+    /// Returns true if the retry should go to another node. Changing nodes does not help with transaction conflicts.
     pub(crate) fn is_of_node(&self) -> bool {
         self.may_pass() && !self.is(ErrorKind::SerializationFailure) && !self.is(ErrorKind::Deadlock)
     }
 
-    /// Whether a write that was sent, and has ended with this, may have been made.
+    /// Returns true if a write that was sent may have been applied despite this error.
     pub(crate) fn leaves_doubt(&self) -> bool {
         self.is_loss() || self.is(ErrorKind::StatementCompletionUnknown)
     }
 
-    /// Whether a node does not do what was asked of it.
+    /// Returns true if the node does not support the request.
     pub(crate) fn is_unsupported(&self) -> bool {
         self.is(ErrorKind::NotSupported)
     }
 
-    /// Whether a copy knows the write's request id from an earlier attempt.
+    /// Returns true if a replica has already recorded the write's request ID from an earlier attempt.
     pub(crate) fn is_done_before(&self) -> bool {
         let Error::Postgres(error) = self else { return false };
         self.is(ErrorKind::UniqueViolation)

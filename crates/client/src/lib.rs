@@ -1,7 +1,8 @@
-//! A driver for Atoll, on `tokio-postgres`: it sends each statement to a node that has the row, and to another one when that fails.
+//! A driver for Atoll, built on `tokio-postgres`. It routes each statement to a node that stores its rows, and fails
+//! over to another node on error.
 //!
-//! Invariant: the map only saves a way. Every node answers every statement, so a map that is old or missing costs time and changes no answer. A write is
-//! sent again only where it cannot count twice.
+//! Invariant: the routing map only saves a network hop. Every node can run every statement, so a stale or missing map
+//! adds latency but never changes a result. A write is retried only if it cannot be applied twice.
 //!
 //! ```no_run
 //! use atoll_client::tokio_postgres::{Config, NoTls};

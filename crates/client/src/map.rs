@@ -1,6 +1,6 @@
-//! Where the rows of a table lie, as a node has told it.
+//! Routing maps: the placement of a table's rows, as reported by a node.
 //!
-//! Invariant: a row is placed by the code that nodes place it with, [`Table::reduce`].
+//! Invariant: rows are located with the same code that the nodes use, [`Table::reduce`].
 
 use crate::Error;
 use crate::connection::Connection;
@@ -8,7 +8,7 @@ use atoll_model::{Domain, NodeId, SiteId, Table, text};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-/// The rows that a statement is about: their table, and the values of the columns by which that is fragmented.
+/// The routing key of a statement: a table, and values for its fragmentation key columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Key {
     pub(crate) table: String,
@@ -16,12 +16,12 @@ pub struct Key {
 }
 
 impl Key {
-    /// Any rows of a table. The name is as the catalog has it, without quotes.
+    /// Creates a key that matches all rows of a table. Use the name as stored in the catalog, without quotes.
     pub fn of(table: impl Into<String>) -> Key {
         Key { table: table.into(), values: vec![] }
     }
 
-    /// Those of them with this value in a column, written as in SQL's text form: `17`, `ann`, `2024-02-29`.
+    /// Restricts the key to rows with this column value, written in SQL text format: `17`, `ann`, `2024-02-29`.
     #[must_use]
     pub fn with(mut self, column: impl Into<String>, value: impl Display) -> Key {
         self.values.push((column.into(), value.to_string()));
@@ -29,9 +29,10 @@ impl Key {
     }
 }
 
-/// That of one table.
+/// The routing map of one table.
 pub(crate) struct Map {
-    /// `None`: it is a view, or a table that this version of the driver cannot read, or none that the user may use.
+    /// `None` for a view, a table that this driver version cannot parse, or a table that is missing or inaccessible to
+    /// the user.
     table: Option<Table>,
     nodes: BTreeMap<SiteId, NodeId>,
 }
@@ -40,7 +41,7 @@ const TABLE: &str = "SELECT map FROM atoll.maps WHERE table_name = $1";
 const SITES: &str = "SELECT site_id::bigint + 0, node FROM atoll.sites WHERE node IS NOT NULL";
 
 impl Map {
-    /// Asks a node.
+    /// Fetches the map of `table` from a node.
     pub(crate) async fn ask(connection: &Connection, table: &str) -> Result<Map, Error> {
         let client = connection.client();
         let (map, sites) =
@@ -55,20 +56,21 @@ impl Map {
         Ok(Map { table: map.and_then(|map| serde_json::from_str(&map).ok()), nodes })
     }
 
-    /// Whether it tells anything.
+    /// Returns true if the map has placement information.
     pub(crate) fn has_table(&self) -> bool {
         self.table.is_some()
     }
 
-    /// Whether the table is known to take request ids.
+    /// Returns true if the table is known to be leaderless, and so accepts request IDs.
     pub(crate) fn is_leaderless(&self) -> bool {
         self.table.as_ref().is_some_and(|table| table.leaderless().is_some())
     }
 
-    /// The nodes that have a serving copy of all fragments in which the key's rows may lie. None: no node is better than another.
+    /// Returns the nodes that have a serving replica of every fragment that may contain the key's rows. An empty list
+    /// means that no node is preferred.
     ///
     /// # Errors
-    /// [`Error::Misuse`]: the table has no such column, or that has no such value.
+    /// [`Error::Misuse`] for an unknown column or an invalid value.
     pub(crate) fn owners(&self, key: &Key) -> Result<Vec<NodeId>, Error> {
         let Some(table) = &self.table else { return Ok(vec![]) };
         let domain = |(name, value): &(String, String)| {

@@ -1,6 +1,7 @@
-//! The nodes that a client was given, and which of them to try next.
+//! The client's nodes, and the choice of which one to try next.
 //!
-//! Invariant: a connection is taken out while it is used, so one whose statement was given up midway is closed and never used again.
+//! Invariant: a connection is removed from the pool while in use. If its statement is abandoned, the connection is
+//! closed and never reused.
 
 use crate::Error;
 use crate::connection::Connection;
@@ -11,12 +12,13 @@ use tokio::time::{Instant, timeout};
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{Config, Socket};
 
-/// For how long a node that has failed is the last choice.
+/// How long a failed node is used only as a last resort.
 const REST: Duration = Duration::from_secs(5);
 
 struct Node {
     config: Config,
-    /// Its number, as it has last told it; `Some(None)`: a database by itself; `None`: it has never answered.
+    /// The node number that it last reported. `Some(None)` for a standalone server, and `None` if it has never
+    /// responded.
     id: Option<Option<NodeId>>,
     connection: Option<Connection>,
     failed_at: Option<Instant>,
@@ -34,10 +36,10 @@ where
     T: MakeTlsConnect<Socket> + Clone,
     T::Stream: Send + 'static,
 {
-    /// Connects to all.
+    /// Connects to all nodes.
     ///
     /// # Errors
-    /// That of the first, if none answers.
+    /// The first node's error, if no node is reachable.
     pub(crate) async fn connect(configs: Vec<Config>, tls: T, connect_timeout: Duration) -> Result<Self, Error> {
         let node = |config| Node { config, id: None, connection: None, failed_at: None };
         let mut nodes = Nodes { all: configs.into_iter().map(node).collect(), tls, connect_timeout, turn: 0 };
@@ -54,7 +56,7 @@ where
         }
         match nodes.all.iter().any(|node| node.connection.is_some()) {
             true => Ok(nodes),
-            false => Err(first.unwrap_or_else(|| Error::Misuse("a client needs the address of a node".into()))),
+            false => Err(first.unwrap_or_else(|| Error::Misuse("at least one node address is required".into()))),
         }
     }
 
@@ -63,7 +65,7 @@ where
         opened.unwrap_or(Err(Error::Timeout(self.connect_timeout)))
     }
 
-    /// The connection to a node, or a new one.
+    /// Takes the pooled connection to a node, or opens a new one.
     pub(crate) async fn take(&mut self, at: usize) -> Result<Connection, Error> {
         match self.all[at].connection.take().filter(|connection| !connection.client().is_closed()) {
             Some(connection) => Ok(connection),
@@ -77,13 +79,14 @@ impl<T> Nodes<T> {
         self.all.len()
     }
 
-    /// The best node: one that has not failed of late, or else the longest ago; of those, an owner. `spreads`: equals take turns; otherwise it is the first owner,
-    /// so that the writes of a row meet at one copy and do not conflict.
+    /// Chooses a node. Prefers nodes without a recent failure, then the one that failed longest ago, and among equals
+    /// an owner. If the flag is true, ties are spread evenly. Otherwise the first owner wins, so that writes to a row
+    /// go to one replica and do not conflict.
     pub(crate) fn choose(&mut self, owners: &[NodeId], spreads: bool) -> usize {
         let rank = |node: &Node| {
             let place = match node.id {
                 Some(id) => owners.iter().position(|owner| Some(*owner) == id),
-                // It may be the owner, and has to be asked to know.
+                // The node may be an owner, which only connecting to it can determine.
                 None => Some(owners.len()),
             };
             (
@@ -94,7 +97,7 @@ impl<T> Nodes<T> {
         let ranks: Vec<_> = self.all.iter().map(rank).collect();
         let best: Vec<usize> = (0..ranks.len()).filter(|at| ranks.iter().all(|rank| ranks[*at] <= *rank)).collect();
         self.turn = self.turn.wrapping_add(1);
-        // By the golden ratio: a counter would keep step with a client that alternates between two keys.
+        // Use Fibonacci hashing. Plain round-robin would fall into step with a client that alternates between two keys.
         best[((self.turn as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % best.len()]
     }
 

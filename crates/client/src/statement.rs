@@ -1,20 +1,23 @@
-//! Which statements the driver takes.
+//! Validates the statements passed to the driver.
 //!
-//! Invariant: none leaves anything in its connection. After a BEGIN, later writes at that node would be acknowledged and never committed.
+//! Invariant: no accepted statement leaves state in its connection. After a BEGIN, for example, later writes on that
+//! node would be acknowledged but never committed.
 
 use crate::Error;
 
 const FIRST_WORDS: [&str; 7] = ["select", "with", "values", "table", "insert", "update", "delete"];
 
+/// Checks the first keyword of `sql`.
+///
 /// # Errors
-/// [`Error::Misuse`] unless it is a query or changes rows.
+/// [`Error::Misuse`] unless it is a query, INSERT, UPDATE or DELETE.
 pub(crate) fn check(sql: &str) -> Result<(), Error> {
     let word = first_word(sql);
     if FIRST_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)) {
         return Ok(());
     }
     Err(Error::Misuse(format!(
-        "the driver runs queries, INSERT, UPDATE and DELETE, and not \"{word}\": use a connection of tokio-postgres"
+        "\"{word}\" is not supported: the driver runs only queries, INSERT, UPDATE and DELETE; use tokio-postgres directly"
     )))
 }
 

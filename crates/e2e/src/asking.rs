@@ -1,29 +1,29 @@
-//! Statements whose outcome a test is sure of: anything else ends it.
+//! Helpers that run SQL in tests and panic on an unexpected outcome.
 
 use crate::server::Server;
 use crate::wire::{Client, Error};
 use std::time::{Duration, Instant};
 
-/// A connection.
+/// Connects to a server.
 ///
 /// # Panics
-/// When there is none to be had.
+/// If the connection fails.
 pub fn connect(server: &dyn Server) -> Client {
-    server.connect().unwrap_or_else(|e| panic!("connecting: {e}"))
+    server.connect().unwrap_or_else(|e| panic!("could not connect: {e}"))
 }
 
 /// Runs a statement.
 ///
 /// # Panics
-/// When it fails.
+/// If it fails.
 pub fn run(client: &mut Client, sql: &str) {
     client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
 }
 
-/// The rows of a query, values separated by commas, NULL as `-`.
+/// Returns the rows of a query, with values separated by commas and NULL shown as `-`.
 ///
 /// # Panics
-/// When it fails.
+/// If it fails.
 pub fn rows(client: &mut Client, sql: &str) -> Vec<String> {
     let reply = client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     let shown = |row: &Vec<Option<String>>| {
@@ -32,10 +32,10 @@ pub fn rows(client: &mut Client, sql: &str) -> Vec<String> {
     reply.rows.iter().map(shown).collect()
 }
 
-/// The SQLSTATE and message with which a statement is refused.
+/// Runs a statement that must fail, and returns the SQLSTATE and message.
 ///
 /// # Panics
-/// When it is not.
+/// If it does not fail with an SQL error.
 pub fn refused(client: &mut Client, sql: &str) -> (String, String) {
     match client.query(sql) {
         Err(Error::Sql { sqlstate, message }) => (sqlstate, message),
@@ -45,10 +45,10 @@ pub fn refused(client: &mut Client, sql: &str) -> (String, String) {
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Asks until a query gives this.
+/// Repeats a query until it returns `expected`.
 ///
 /// # Panics
-/// When it does not within a minute.
+/// If that does not happen within a minute.
 #[track_caller]
 pub fn becomes(client: &mut Client, query: &str, expected: &[&str]) {
     let began = Instant::now();
@@ -57,7 +57,7 @@ pub fn becomes(client: &mut Client, query: &str, expected: &[&str]) {
         if found == expected {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "{query}: {found:?}, not {expected:?}");
+        assert!(began.elapsed() < PATIENCE, "{query}: found {found:?}, expected {expected:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

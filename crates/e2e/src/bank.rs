@@ -1,8 +1,9 @@
-//! A bank: accounts at several sites, clients that move money between them, and what must hold at every moment.
+//! A bank workload: accounts on several sites, clients that transfer money between them, and the invariants to check.
 //!
-//! A transfer changes two accounts, which mostly lie at different sites, appends to the journal, and advances the client's mark,
-//! of which every site has a copy. Clients keep a ledger of their own of what was acknowledged, so that after a crash
-//! three things can be checked: nothing acknowledged is missing, nothing is there that was not sent, and nothing is there by half.
+//! A transfer updates two accounts, usually on different sites, appends to the journal, and advances the client's row
+//! in `marks`, which is replicated to every site. Each client records which transfers were acknowledged. After a crash,
+//! the audit checks that no acknowledged transfer is missing, no uncommitted one is present, and none is partially
+//! applied.
 
 use crate::cluster::Cluster;
 use crate::rng::Rng;
@@ -12,16 +13,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Accounts, numbered from 0.
+/// Number of accounts, which are numbered from 0.
 pub const ACCOUNTS: i64 = 60;
-/// What each of them holds at first.
+/// The initial balance of each account.
 pub const OPENING: i64 = 1000;
-/// The sum that never changes.
+/// The total balance, which never changes.
 pub const TOTAL: i64 = ACCOUNTS * OPENING;
-/// A client's transfers have numbers from its own number times this.
+/// Size of each client's range of transfer IDs.
 const STRIDE: i64 = 100_000_000;
 
-/// The statements that set up the bank; `spread` with Atoll's clauses.
+/// Returns the statements that create the bank. If `spread` is true, they include Atoll's distribution clauses.
 pub fn setup(spread: bool, clients: i64) -> Vec<String> {
     let clause = |text: &str| {
         if spread { format!(" {text}") } else { String::new() }
@@ -46,10 +47,10 @@ pub fn setup(spread: bool, clients: i64) -> Vec<String> {
     statements
 }
 
-/// Sets up the bank in a cluster, with two copies of everything and more of the marks.
+/// Creates the bank in a cluster, with two replicas of every fragment and three of `marks`.
 ///
 /// # Errors
-/// The statement that is refused, and why.
+/// The statement that failed, and its error.
 pub fn open_at_nodes(cluster: &Cluster, clients: i64) -> io::Result<()> {
     let copies = "replication = 'all', on_replica_down = 'catch_up'";
     let mut client = cluster.connect().map_err(io::Error::other)?;
@@ -61,18 +62,18 @@ pub fn open_at_nodes(cluster: &Cluster, clients: i64) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits until nothing is in doubt in a cluster and every copy serves; then the books have to be right.
+/// Waits until the cluster has no in-doubt transactions and every replica serves, and then audits the bank.
 ///
 /// # Errors
-/// When it does not come to that.
+/// Fails if the cluster does not reach that state in time.
 ///
 /// # Panics
-/// When they are not right: what is wrong, and the ends of all logs.
+/// Panics if the audit fails, with the violations and the tail of every log.
 pub fn settle(cluster: &Cluster, tellers: &[Teller]) -> io::Result<()> {
     cluster.eventually("nothing is in doubt", |client| {
         Ok(client.query("SELECT count(*) FROM atoll.in_doubt")?.scalar() == Some("0"))
     })?;
-    cluster.eventually("every copy serves", |client| {
+    cluster.eventually("every replica serves", |client| {
         Ok(client.query("SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'")?.scalar() == Some("0"))
     })?;
     let wrong = cluster.connect().and_then(|mut client| audit(&mut client, tellers)).map_err(io::Error::other)?;
@@ -80,24 +81,24 @@ pub fn settle(cluster: &Cluster, tellers: &[Teller]) -> io::Result<()> {
     Ok(())
 }
 
-/// One client, and its ledger.
+/// A client and its record of transfers.
 #[derive(Debug)]
 pub struct Teller {
     number: i64,
     rng: Rng,
     next: i64,
-    /// What its transactions begin with.
+    /// The statement that starts its transactions.
     begin: &'static str,
     /// Transfers whose COMMIT was acknowledged.
     acknowledged: BTreeSet<i64>,
-    /// Transfers whose COMMIT was sent and not answered: they may be there, wholly, or not.
+    /// Transfers whose COMMIT was sent without a definite result. Each must be fully applied or absent.
     in_doubt: BTreeSet<i64>,
-    /// How many transactions were refused and have to be tried again, as 40001 and its like say.
+    /// Number of transactions that failed with a retryable error such as 40001.
     pub refused: u64,
 }
 
 impl Teller {
-    /// A client with that number, from 0.
+    /// Creates the client with the given number, counting from 0.
     pub fn new(number: i64, seed: u64) -> Self {
         let rng = Rng::new(seed.wrapping_add(number as u64 * 7919));
         Teller {
@@ -111,20 +112,20 @@ impl Teller {
         }
     }
 
-    /// One whose transfers are serializable.
+    /// Makes the client's transfers serializable.
     pub fn serializable(self) -> Self {
         Teller { begin: "BEGIN ISOLATION LEVEL SERIALIZABLE", ..self }
     }
 
-    /// How many of its transfers were acknowledged.
+    /// Returns the number of acknowledged transfers.
     pub fn acknowledged(&self) -> usize {
         self.acknowledged.len()
     }
 
-    /// Transfers money until `stop` is set or the connection breaks.
+    /// Transfers money until `stop` is set or the connection is lost.
     ///
     /// # Errors
-    /// A refusal that does not ask to try again.
+    /// Any error that is neither retryable nor caused by an interruption.
     pub fn work(&mut self, server: &dyn Server, stop: &AtomicBool) -> Result<(), Error> {
         let Ok(mut client) = server.connect() else {
             return Ok(());
@@ -139,7 +140,7 @@ impl Teller {
                         return Ok(());
                     }
                 }
-                // What a server says that is being stopped, or whose place another takes; and what is down may be back.
+                // The server is stopping or has lost its term, or a site is down and may return.
                 Err(Error::Sql { sqlstate, .. }) if is_interrupted(&sqlstate) => return Ok(()),
                 Err(other) => return Err(other),
             }
@@ -147,10 +148,10 @@ impl Teller {
         Ok(())
     }
 
-    /// One transfer.
+    /// Runs one transfer.
     ///
     /// # Errors
-    /// Whatever the server says; the transaction may still be open.
+    /// Any error from the server. The transaction may still be open.
     pub fn transfer(&mut self, client: &mut Client) -> Result<(), Error> {
         let id = self.next;
         self.next += 1;
@@ -171,13 +172,13 @@ impl Teller {
         self.in_doubt.insert(id);
         match client.query("COMMIT") {
             Ok(reply) => {
-                assert_eq!(reply.tag, "COMMIT", "a COMMIT that was answered with something else");
+                assert_eq!(reply.tag, "COMMIT", "unexpected command tag for COMMIT");
                 self.in_doubt.remove(&id);
                 self.acknowledged.insert(id);
                 Ok(())
             }
             Err(Error::Sql { sqlstate, message }) => {
-                // Refused, so not there; unless it is said that nobody knows, or the connection has ended with it.
+                // The transfer was rolled back, unless the outcome is unknown or the error closed the connection.
                 if sqlstate != "40003" && !sqlstate.starts_with("57") {
                     self.in_doubt.remove(&id);
                 }
@@ -188,12 +189,12 @@ impl Teller {
     }
 }
 
-/// Whether a refusal says: try again.
+/// Returns true if the SQLSTATE means that the transaction should be retried.
 pub fn is_transient(sqlstate: &str) -> bool {
     matches!(sqlstate, "40001" | "40P01" | "55P03")
 }
 
-/// Whether a refusal says: connect again, or later.
+/// Returns true if the SQLSTATE means that the client should reconnect or try later.
 pub fn is_interrupted(sqlstate: &str) -> bool {
     sqlstate.starts_with("57P") || matches!(sqlstate, "57R01" | "40003" | "08006")
 }
@@ -204,10 +205,10 @@ fn numbers(client: &mut Client, sql: &str) -> Result<Vec<Vec<i64>>, Error> {
     Ok(reply.rows.into_iter().map(|row| row.into_iter().map(number).collect()).collect())
 }
 
-/// Checks the whole bank against the clients' ledgers; what does not hold is told, one line each.
+/// Checks the bank against the clients' records, and returns one line per violation.
 ///
 /// # Errors
-/// When the server does not answer.
+/// Fails if a query fails.
 pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Error> {
     let mut wrong = Vec::new();
     let balances: BTreeMap<i64, i64> =
@@ -217,7 +218,7 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
 
     let sum: i64 = balances.values().sum();
     if sum != TOTAL || balances.len() as i64 != ACCOUNTS {
-        wrong.push(format!("{} accounts hold {sum}, not {ACCOUNTS} and {TOTAL}", balances.len()));
+        wrong.push(format!("{} accounts hold {sum}, expected {ACCOUNTS} accounts holding {TOTAL}", balances.len()));
     }
     let mut replayed: BTreeMap<i64, i64> = (0..ACCOUNTS).map(|id| (id, OPENING)).collect();
     for row in journal.values() {
@@ -226,14 +227,14 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
     }
     if balances != replayed {
         let differing: Vec<_> = balances.iter().filter(|(id, b)| replayed.get(id) != Some(b)).take(5).collect();
-        wrong.push(format!("balances are not what the journal says, first: {differing:?}"));
+        wrong.push(format!("balances do not match the journal, first: {differing:?}"));
     }
-    // By the index, too.
+    // Also count the journal rows through the index.
     let by_index: i64 = (0..ACCOUNTS)
         .map(|id| numbers(client, &format!("SELECT count(*) FROM journal WHERE source = {id}")).map(|r| r[0][0]))
         .sum::<Result<i64, _>>()?;
     if by_index != journal.len() as i64 {
-        wrong.push(format!("{by_index} journal rows by the index, {} without it", journal.len()));
+        wrong.push(format!("the index has {by_index} journal rows, but the table has {}", journal.len()));
     }
 
     let mut known = BTreeSet::new();
@@ -246,18 +247,18 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
         known.extend(teller.acknowledged.iter().chain(&teller.in_doubt).copied());
         let range = teller.number * STRIDE..(teller.number + 1) * STRIDE;
         let last = journal.range(range).next_back().map_or(-1, |(id, _)| *id);
-        // Once for each copy, and again.
+        // Read often enough to reach each replica twice.
         for _ in 0..6 {
             let mark = numbers(client, &format!("SELECT last FROM marks WHERE client = {}", teller.number))?[0][0];
             if mark != last {
-                wrong.push(format!("client {}: its mark is {mark}, its last transfer {last}", teller.number));
+                wrong.push(format!("client {}: its mark is {mark}, but its last transfer is {last}", teller.number));
                 break;
             }
         }
     }
     let strange: Vec<_> = journal.keys().filter(|id| !known.contains(id)).collect();
     if let Some(first) = strange.first() {
-        wrong.push(format!("{} transfers that were never committed are there, first {first}", strange.len()));
+        wrong.push(format!("found {} transfers that were never committed, first {first}", strange.len()));
     }
     Ok(wrong)
 }

@@ -1,6 +1,7 @@
-//! A private cluster: several `atoll` processes that are one database, each of which can be killed, stopped and started again.
+//! A private test cluster of several `atoll` processes, each of which can be killed, stopped and restarted.
 //!
-//! Its nodes are beside each other on the loopback interface, or apart: each at a place of its own in a [`Network`] whose ways can be cut.
+//! The nodes either share the loopback interface, or each has its own namespace in a [`Network`] whose links can be
+//! cut.
 
 use crate::network::{Network, Place};
 use crate::server::{Process, Server, atoll_command, await_answer, command_of, free_port, loopback, tail};
@@ -14,32 +15,32 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long a cluster may take for what it does by itself. What it really takes, tests print.
+/// Timeout for the cluster's background work. Tests print the time that it actually took.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What is particular to a process, as variables of its environment.
+/// The environment variables of one process.
 pub type Settings = Vec<(&'static str, String)>;
 
-/// With it, a node is not told whom to join.
+/// If this variable is set, the node starts as a spare without a node to join.
 const SPARE: &str = "ATOLL_SPARE";
 
 /// One process of a cluster.
 #[derive(Debug)]
 pub struct Node {
-    /// Its number, from 1.
+    /// The node ID, counting from 1.
     pub id: usize,
     process: Option<Process>,
     directory: PathBuf,
     sql: SocketAddr,
     http: SocketAddr,
     peers: SocketAddr,
-    /// What is particular to it, as variables of its environment.
+    /// The node's own environment variables.
     settings: Settings,
-    /// It runs an earlier version, if there is one, until it is [upgraded](Cluster::upgrade).
+    /// True if the node runs an earlier version, where one is available, until it is [upgraded](Cluster::upgrade).
     is_earlier: bool,
-    /// Where in its log its last process begins.
+    /// Offset in the log at which the output of the most recent process starts.
     begins: u64,
-    /// Where it is, when the nodes are apart. Clients are there as well, so they reach it whatever is cut.
+    /// The node's network namespace, if any. Clients connect from inside it, so partitions do not affect them.
     place: Option<Place>,
 }
 
@@ -48,21 +49,21 @@ impl Node {
         self.directory.join("log")
     }
 
-    /// What its last process has logged.
+    /// Returns the log output of the most recent process.
     pub fn said(&self) -> String {
         let log = std::fs::read(self.log()).unwrap_or_default();
         String::from_utf8_lossy(log.get(self.begins as usize..).unwrap_or_default()).into_owned()
     }
 
-    /// Its data directory.
+    /// Returns the data directory.
     pub fn data(&self) -> PathBuf {
         self.directory.join("data")
     }
 
-    /// Does something where the node is.
+    /// Runs a function in the node's network namespace.
     ///
     /// # Errors
-    /// When the system refuses to go there.
+    /// Fails if the namespace cannot be entered.
     pub fn within<T: Send>(&self, does: impl FnOnce() -> T + Send) -> io::Result<T> {
         match &self.place {
             Some(place) => place.within(does),
@@ -70,12 +71,12 @@ impl Node {
         }
     }
 
-    /// Whether its process is there; it may be stopped.
+    /// Returns true if the node has a process, even a suspended one.
     pub fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Where it serves HTTP.
+    /// Returns the HTTP address.
     pub fn http_address(&self) -> SocketAddr {
         self.http
     }
@@ -89,7 +90,7 @@ impl Node {
         Ok((response.status, response.text()))
     }
 
-    /// Where it listens to the other nodes.
+    /// Returns the address on which the node listens for other nodes.
     pub fn peers_address(&self) -> SocketAddr {
         self.peers
     }
@@ -121,52 +122,53 @@ impl Server for Node {
     }
 }
 
-/// The whole cluster. As a [`Server`] it is whichever node takes a client.
+/// A test cluster. As a [`Server`], it connects to any node that accepts the connection.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: Vec<Node>,
-    /// Counts clients, so that each node gets some.
+    /// Round-robin counter that spreads connections over the nodes.
     turn: AtomicUsize,
     network: Option<Network>,
-    /// New nodes run the program of an earlier version, if there is one.
+    /// True if new nodes run an earlier version, where one is available.
     begins_earlier: bool,
-    // Removed last.
+    // Declared last, so that it is removed after the nodes have stopped.
     _directory: TempDir,
 }
 
 impl Cluster {
-    /// Starts so many nodes, and waits until each of them has a site.
+    /// Starts `count` nodes and waits until each has a site.
     ///
     /// # Panics
-    /// When they do not become a cluster.
+    /// Panics if they do not form a cluster.
     pub fn start(count: usize) -> Self {
         Self::start_with(count, &|_| vec![])
     }
 
-    /// The same with settings for each node, which stay.
+    /// Like [`Cluster::start`], with settings for each node that persist across restarts.
     ///
     /// # Panics
-    /// As [`Cluster::start`].
+    /// See [`Cluster::start`].
     pub fn start_with(count: usize, settings: &dyn Fn(&Node) -> Settings) -> Self {
-        Self::try_start(count, None, false, settings).unwrap_or_else(|e| panic!("a private cluster: {e}"))
+        Self::try_start(count, None, false, settings)
+            .unwrap_or_else(|e| panic!("could not start a private cluster: {e}"))
     }
 
-    /// Starts nodes of an earlier version, whose program `ATOLL_TEST_EARLIER` names; of this one without it.
+    /// Starts nodes with the binary that `ATOLL_TEST_EARLIER` names, or with the current one if it is unset.
     ///
     /// # Panics
-    /// As [`Cluster::start`].
+    /// See [`Cluster::start`].
     pub fn start_earlier(count: usize) -> Self {
         let started = Self::try_start(count, None, true, &|_| vec![]);
-        started.unwrap_or_else(|e| panic!("a private cluster of an earlier version: {e}"))
+        started.unwrap_or_else(|e| panic!("could not start a private cluster of an earlier version: {e}"))
     }
 
-    /// The same, each node at the place of its number in a network.
+    /// Like [`Cluster::start`], with each node in its own namespace of `network`.
     ///
     /// # Panics
-    /// When they do not become a cluster.
+    /// Panics if the nodes do not form a cluster.
     pub fn start_apart(count: usize, network: Network) -> Self {
         let started = Self::try_start(count, Some(network), false, &|_| vec![]);
-        started.unwrap_or_else(|e| panic!("a private cluster in a network: {e}"))
+        started.unwrap_or_else(|e| panic!("could not start a private cluster in a network: {e}"))
     }
 
     fn try_start(
@@ -181,15 +183,15 @@ impl Cluster {
         (0..count).try_for_each(|_| cluster.begin_another(settings))?;
         cluster.each_has_a_site()?;
         (1..=count).try_for_each(|id| cluster.answers(id))?;
-        // The first client comes to the first node.
+        // Connect the first client to the first node.
         cluster.turn = AtomicUsize::new(0);
         Ok(cluster)
     }
 
-    /// Prepares directories and ports for this many nodes, without starting any.
+    /// Prepares directories and ports for `count` nodes, without starting any.
     ///
     /// # Errors
-    /// Those of the operating system.
+    /// Any operating system error.
     pub fn unstarted(count: usize) -> io::Result<Self> {
         let directory = tempfile::Builder::new().prefix("atoll-cluster-").tempdir()?;
         let (nodes, turn) = (vec![], AtomicUsize::new(0));
@@ -198,10 +200,10 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts one more node that waits for a cluster, and has this one take it in.
+    /// Starts a spare node and adds it to the cluster.
     ///
     /// # Errors
-    /// When it does not.
+    /// Fails if the node cannot be started or added.
     pub fn add(&mut self) -> io::Result<()> {
         self.begin_another(&|_| vec![(SPARE, "true".to_owned())])?;
         let id = self.size();
@@ -240,28 +242,28 @@ impl Cluster {
         Ok(())
     }
 
-    /// The network of a cluster whose nodes are apart.
+    /// Returns the network of a cluster whose nodes have separate namespaces.
     ///
     /// # Panics
-    /// When they are not.
+    /// Panics if the cluster has no network.
     pub fn network(&self) -> &Network {
-        self.network.as_ref().expect("the nodes are apart")
+        self.network.as_ref().expect("the cluster was started with a network")
     }
 
-    /// The node of this number.
+    /// Returns the node with the given ID.
     pub fn node(&self, id: usize) -> &Node {
         &self.nodes[id - 1]
     }
 
-    /// How many nodes there are, running or not.
+    /// Returns the number of nodes, whether running or not.
     pub fn size(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Starts a node's process, and does not wait for it.
+    /// Starts a node's process without waiting for it.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the process cannot be spawned.
     pub fn launch(&mut self, id: usize) -> io::Result<()> {
         let first = self.nodes[0].peers;
         let node = &mut self.nodes[id - 1];
@@ -282,19 +284,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node again, and waits until it takes clients.
+    /// Restarts a node and waits until it accepts connections.
     ///
     /// # Errors
-    /// When it does not: the reason, and the end of its log.
+    /// Fails with the cause and the tail of the log if the node does not accept connections.
     pub fn restart(&mut self, id: usize) -> io::Result<()> {
         self.launch(id)?;
         self.answers(id)
     }
 
-    /// Starts a node that was removed without anything that it had, and waits until it takes part and has a site.
+    /// Starts a removed node with an empty data directory, and waits until it has joined and has a site.
     ///
     /// # Errors
-    /// When it does not.
+    /// Fails if the node does not join.
     pub fn begin_anew(&mut self, id: usize) -> io::Result<()> {
         self.kill(id);
         std::fs::remove_dir_all(self.node(id).data())?;
@@ -306,7 +308,7 @@ impl Cluster {
     /// Copies the data directory of a stopped node, and returns the copy.
     ///
     /// # Errors
-    /// Those of copying.
+    /// Any error from copying.
     pub fn copy_disk(&self, id: usize) -> io::Result<TempDir> {
         let copy = TempDir::new_in(self._directory.path())?;
         copy_directory(&self.node(id).data(), copy.path())?;
@@ -316,23 +318,23 @@ impl Cluster {
     /// Replaces the data directory of a stopped node with a copy, or with an empty one.
     ///
     /// # Errors
-    /// Those of removing and copying.
+    /// Any error from removing or copying.
     pub fn replace_disk(&self, id: usize, copy: Option<&TempDir>) -> io::Result<()> {
         let data = self.node(id).data();
         std::fs::remove_dir_all(&data)?;
         copy.map_or(Ok(()), |copy| copy_directory(copy.path(), &data))
     }
 
-    /// As [`Cluster::restart`], with this version's program from now on.
+    /// Like [`Cluster::restart`], but runs the current version from now on.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Cluster::restart`].
     pub fn upgrade(&mut self, id: usize) -> io::Result<()> {
         self.nodes[id - 1].is_earlier = false;
         self.restart(id)
     }
 
-    /// Waits until a node takes clients.
+    /// Waits until a node accepts connections.
     fn answers(&mut self, id: usize) -> io::Result<()> {
         let node = &mut self.nodes[id - 1];
         let Some(mut process) = node.process.take() else { return Ok(()) };
@@ -341,55 +343,55 @@ impl Cluster {
         answered
     }
 
-    /// Gives a node other settings, from its next start on.
+    /// Replaces a node's settings, effective from its next start.
     pub fn set(&mut self, id: usize, settings: Settings) {
         self.nodes[id - 1].settings = settings;
     }
 
-    /// Waits until a node's process has ended by itself: whether well.
+    /// Waits until a node's process exits, and returns true if it succeeded.
     ///
     /// # Errors
-    /// When it has not within [`PATIENCE`]: what it said.
+    /// Fails with the node's log if it does not exit within [`CLUSTER_TIMEOUT`].
     pub fn ended(&mut self, id: usize) -> io::Result<bool> {
         let node = &mut self.nodes[id - 1];
         let began = Instant::now();
         while let Some(process) = &mut node.process {
             if let Some(status) = process.ended()? {
                 node.process = None;
-                println!("node {id} ended after {:?}: {status}", began.elapsed());
+                println!("node {id} exited after {:?}: {status}", began.elapsed());
                 return Ok(status.success());
             }
             if began.elapsed() > PATIENCE {
-                return Err(io::Error::other(format!("node {id} does not end\n{}", node.said())));
+                return Err(io::Error::other(format!("node {id} did not exit\n{}", node.said())));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        Err(io::Error::other(format!("node {id} does not run")))
+        Err(io::Error::other(format!("node {id} is not running")))
     }
 
-    /// Waits until a node's last process has logged a line with all of these words, and returns it.
+    /// Waits until a node's most recent process logs a line that contains all of `words`, and returns that line.
     ///
     /// # Errors
-    /// When it has not within [`PATIENCE`]: what it said instead.
+    /// Fails with the node's log if no such line appears within [`CLUSTER_TIMEOUT`].
     pub fn says(&self, id: usize, words: &[&str]) -> io::Result<String> {
         let (node, began) = (self.node(id), Instant::now());
         loop {
             let said = node.said();
             if let Some(line) = said.lines().find(|line| words.iter().all(|word| line.contains(word))) {
-                println!("node {id} says after {:?}: {line}", began.elapsed());
+                println!("node {id} logged after {:?}: {line}", began.elapsed());
                 return Ok(line.to_owned());
             }
             if began.elapsed() > PATIENCE {
-                return Err(io::Error::other(format!("node {id} does not say {words:?}, but\n{said}")));
+                return Err(io::Error::other(format!("node {id} did not log {words:?}; its log is\n{said}")));
             }
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 
-    /// SIGTERM, and waits until the process has ended in order.
+    /// Sends SIGTERM and waits until the process has shut down cleanly.
     ///
     /// # Errors
-    /// When it does not, or not well.
+    /// Fails if the process does not exit, or exits with an error.
     pub fn stop(&mut self, id: usize) -> io::Result<()> {
         self.signal(id, "-TERM")?;
         let began = Instant::now();
@@ -398,14 +400,14 @@ impl Cluster {
             match process.ended()? {
                 Some(status) if status.success() => node.process = None,
                 Some(status) => return Err(io::Error::other(format!("{status}\n{}", tail(&node.log())))),
-                None if began.elapsed() > PATIENCE => return Err(io::Error::other("it goes on")),
+                None if began.elapsed() > PATIENCE => return Err(io::Error::other("the process did not exit")),
                 None => std::thread::sleep(Duration::from_millis(10)),
             }
         }
         Ok(())
     }
 
-    /// SIGKILL: no chance to tidy up.
+    /// Kills a node's process with SIGKILL.
     pub fn kill(&mut self, id: usize) {
         self.nodes[id - 1].process = None;
     }
@@ -413,9 +415,9 @@ impl Cluster {
     /// Sends a signal to a node's process.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the node is not running or the signal cannot be sent.
     pub fn signal(&self, id: usize, signal: &str) -> io::Result<()> {
-        let process = self.node(id).process_id().ok_or_else(|| io::Error::other("it does not run"))?;
+        let process = self.node(id).process_id().ok_or_else(|| io::Error::other("the node is not running"))?;
         let status = Command::new("kill").args([signal, &process.to_string()]).status()?;
         if status.success() { Ok(()) } else { Err(io::Error::other(format!("kill {signal}: {status}"))) }
     }
@@ -427,10 +429,10 @@ impl Cluster {
         })
     }
 
-    /// Asks the cluster until the answer is yes: how long that took is printed.
+    /// Polls the cluster until `condition` holds, and prints how long that took.
     ///
     /// # Errors
-    /// When it is not within [`PATIENCE`]: the last problem, and the ends of all logs.
+    /// Fails with the last error and the tail of every log if it does not hold within [`CLUSTER_TIMEOUT`].
     pub fn eventually(&self, what: &str, mut is_so: impl FnMut(&mut Client) -> Result<bool, Error>) -> io::Result<()> {
         let began = Instant::now();
         let mut problem = String::from("no");
@@ -445,16 +447,16 @@ impl Cluster {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        Err(io::Error::other(format!("not so in {PATIENCE:?}: {what} ({problem})\n{}", self.logs())))
+        Err(io::Error::other(format!("timed out after {PATIENCE:?} waiting until {what} ({problem})\n{}", self.logs())))
     }
 
-    /// The node that coordinates, as the cluster says.
+    /// Returns the ID of the coordinator, as reported by the cluster.
     ///
     /// # Errors
-    /// When nobody does for long.
+    /// Fails if there is no coordinator within the timeout.
     pub fn coordinator(&self) -> io::Result<usize> {
         let mut found = 0;
-        self.eventually("somebody coordinates", |client| {
+        self.eventually("a coordinator is elected", |client| {
             let reply = client.query("SELECT node FROM atoll.nodes WHERE is_coordinator")?;
             found = reply.scalar().and_then(|id| id.parse().ok()).unwrap_or(0);
             Ok(found > 0)
@@ -462,7 +464,7 @@ impl Cluster {
         Ok(found)
     }
 
-    /// The last lines of every node's log.
+    /// Returns the last lines of every node's log.
     pub fn logs(&self) -> String {
         self.nodes.iter().map(|node| format!("--- node {}\n{}\n", node.id, tail(&node.log()))).collect()
     }
@@ -473,27 +475,27 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("cp: {status}"))) }
 }
 
-/// Has a process take the time for another: so much later, or earlier.
+/// Returns settings that shift a process's wall clock by the offset `off`.
 ///
 /// # Errors
-/// When faketime is not installed.
+/// Fails if faketime is not installed.
 pub fn clock(off: &str) -> io::Result<Settings> {
     if Command::new("faketime").arg("--version").output().is_err() {
-        return Err(io::Error::other("there is no faketime; scripts/test installs it"));
+        return Err(io::Error::other("faketime is not installed; scripts/test installs it"));
     }
     Ok(vec![
         ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketime.so.1".to_owned()),
         ("FAKETIME", off.to_owned()),
-        // Clocks that only measure are right.
+        // Leave the monotonic clock unchanged.
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
     ])
 }
 
-/// Makes the certificate by which the other nodes know one at a host, for one day from the time that `atoll cert` has with its own settings. Those that
-/// the node needs then.
+/// Creates a node's certificate for `host`, and returns the settings that the node needs to use it. The certificate is
+/// valid for one day from the time that `atoll cert` sees with the settings `own`.
 ///
 /// # Errors
-/// What `atoll cert` says.
+/// Fails with the output of `atoll cert`.
 pub fn certify(directory: &Path, id: usize, host: IpAddr, own: &Settings) -> io::Result<Settings> {
     let mut command = atoll_command()?;
     command.args(["cert", &id.to_string(), &host.to_string(), "--days", "1", "--dir"]).arg(directory);
@@ -517,7 +519,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Clients come to one node after the other, or to the next that takes them.
+/// Connects to the nodes in round-robin order, skipping those that do not accept the connection.
 impl Server for Cluster {
     fn address(&self) -> SocketAddr {
         self.nodes.iter().find(|node| node.is_running()).unwrap_or(&self.nodes[0]).address()
@@ -549,6 +551,6 @@ impl Server for Cluster {
                 Err(error) => last = Some(error),
             }
         }
-        Err(last.unwrap_or_else(|| Error::Io(io::Error::other("no node runs"))))
+        Err(last.unwrap_or_else(|| Error::Io(io::Error::other("no node is running"))))
     }
 }

@@ -1,11 +1,11 @@
-//! When two servers' values count as the same.
+//! Rules for comparing values from two servers.
 //!
-//! Text is the same to the letter. Numbers are compared as numbers: `numeric` may differ in how many zeros follow the point and in
-//! the last digits of a quotient, floating point in the last bits of a sum, whose order is nobody's promise.
+//! Text must match exactly. Numbers are compared numerically: `numeric` values may differ in trailing zeros and in the
+//! last digits of a quotient, and floating-point sums may differ in the last bits because their order is unspecified.
 
 use crate::wire::Row;
 
-/// The kind of a column, as sqllogictest writes it.
+/// A column type, as sqllogictest writes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Integers.
@@ -17,7 +17,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The kind of a type.
+    /// Returns the kind for a type OID.
     pub fn of(type_oid: u32) -> Self {
         match type_oid {
             20 | 21 | 23 => Kind::Integer,
@@ -26,7 +26,7 @@ impl Kind {
         }
     }
 
-    /// Its letter.
+    /// Returns the sqllogictest letter.
     pub fn letter(self) -> char {
         match self {
             Kind::Integer => 'I',
@@ -35,7 +35,7 @@ impl Kind {
         }
     }
 
-    /// The kind with that letter.
+    /// Parses a sqllogictest letter.
     pub fn from_letter(letter: char) -> Option<Self> {
         Some(match letter {
             'I' => Kind::Integer,
@@ -46,7 +46,7 @@ impl Kind {
     }
 }
 
-/// A value as scripts write it.
+/// Formats a value as test scripts write it.
 pub fn written(value: Option<&str>) -> String {
     match value {
         None => "NULL".to_string(),
@@ -55,16 +55,16 @@ pub fn written(value: Option<&str>) -> String {
     }
 }
 
-/// A row as scripts write it.
+/// Formats a row as test scripts write it.
 pub fn written_row(row: &Row) -> String {
     if row.is_empty() {
-        // PostgreSQL has rows without columns; a blank line would end the record.
+        // PostgreSQL allows rows without columns, and a blank line would end the record.
         return "()".to_string();
     }
     row.iter().map(|v| written(v.as_deref())).collect::<Vec<_>>().join(" | ")
 }
 
-/// Whether two written values of a column of this kind are the same.
+/// Returns true if two formatted values of a column of this kind are equal.
 pub fn same_value(kind: Kind, a: &str, b: &str) -> bool {
     if a == b {
         return true;
@@ -78,21 +78,21 @@ pub fn same_value(kind: Kind, a: &str, b: &str) -> bool {
     }
 }
 
-/// Whether two answers, as written rows, are the same; `kinds` are the columns'.
+/// Returns true if two results, given as formatted rows, are equal. `kinds` are the column kinds.
 pub fn same_rows(kinds: &[Kind], a: &[String], b: &[String], ordered: bool) -> bool {
     if a.len() != b.len() {
         return false;
     }
     let (mut a, mut b) = (a.to_vec(), b.to_vec());
     if !ordered {
-        // Sort by what is exact first, so that a last digit cannot change the order.
+        // Sort by the exact columns first, so that a rounding difference cannot change the order.
         let key = |row: &String| {
             let values: Vec<&str> = row.split(" | ").collect();
             let (real, exact): (Vec<_>, Vec<_>) =
                 values.iter().enumerate().partition(|(i, _)| kinds.get(*i) == Some(&Kind::Real));
             let text = |vs: Vec<(usize, &&str)>| vs.into_iter().map(|(_, v)| (*v).to_string()).collect::<Vec<_>>();
             let real = text(real).iter().map(|v| v.parse::<f64>().map_or(v.clone(), |x| format!("{x:.6e}"))).collect();
-            // Large whole numbers that are near each other are told apart by the text.
+            // The full text breaks ties between large integers that are close to each other.
             (text(exact), real, row.clone())
         };
         a.sort_by_cached_key(|r| -> (Vec<String>, Vec<String>, String) { key(r) });
@@ -102,7 +102,7 @@ pub fn same_rows(kinds: &[Kind], a: &[String], b: &[String], ordered: bool) -> b
         let (xs, ys): (Vec<&str>, Vec<&str>) = (a.split(" | ").collect(), b.split(" | ").collect());
         xs.len() == ys.len()
             && xs.iter().zip(&ys).enumerate().all(|(i, (x, y))| {
-                // A value that contains the separator is text and shifts the positions: exact then.
+                // A text value that contains the separator shifts the positions, so compare exactly in that case.
                 let kind = if xs.len() == kinds.len() { kinds[i] } else { Kind::Text };
                 same_value(kind, x, y)
             })

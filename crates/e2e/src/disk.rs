@@ -1,4 +1,4 @@
-//! A small file system for one data directory, which a test can fill.
+//! A small file system for one data directory, which a test can fill up.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// Begins as a small one, in memory, and goes when it is dropped: whoever writes to it has to have ended by then.
+/// A tmpfs mount that is unmounted on drop. Processes that write to it must have exited by then.
 #[derive(Debug)]
 pub struct SmallDisk(TempDir);
 
 impl SmallDisk {
-    /// One with so many megabytes. `None`: mounting one is not allowed.
+    /// Mounts a file system of `megabytes`. Returns `None` if mounting is not permitted.
     ///
     /// # Panics
-    /// When there is no room for a directory.
+    /// If the mount point cannot be created.
     pub fn mount(megabytes: u32) -> Option<SmallDisk> {
         let directory = tempfile::Builder::new().prefix("atoll-small-").tempdir();
-        let directory = directory.unwrap_or_else(|e| panic!("a temporary directory: {e}"));
+        let directory = directory.unwrap_or_else(|e| panic!("could not create a temporary directory: {e}"));
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "tmpfs"])
             .arg(directory.path())
@@ -26,27 +26,27 @@ impl SmallDisk {
         mounted.is_ok_and(|status| status.success()).then(|| SmallDisk(directory))
     }
 
-    /// Where it is.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         self.0.path()
     }
 
-    /// Gives it another size.
+    /// Resizes the file system.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If remounting fails.
     pub fn resize(&self, megabytes: u32) -> io::Result<()> {
         let size = format!("remount,size={megabytes}m");
         let status = Command::new("mount").args(["-o", &size]).arg(self.path()).status()?;
-        if status.success() { Ok(()) } else { Err(io::Error::other(format!("remounting: {status}"))) }
+        if status.success() { Ok(()) } else { Err(io::Error::other(format!("could not remount: {status}"))) }
     }
 
-    /// Fills it with a file of somebody else, but for so many megabytes.
+    /// Writes a filler file until only `left` megabytes are free.
     ///
     /// # Errors
-    /// Any but that it is full.
+    /// Any I/O error other than the expected full disk.
     pub fn fill(&self, left: u64) -> io::Result<()> {
-        // Never less than that, not even for a moment.
+        // Compute the size first, so that free space never drops below `left`, even briefly.
         let bytes = if left == 0 { u64::MAX } else { self.available()?.saturating_sub(left) << 20 };
         match io::copy(&mut io::repeat(1).take(bytes), &mut File::create(self.filler())?) {
             Err(error) if left == 0 && error.kind() == io::ErrorKind::StorageFull => Ok(()),
@@ -54,17 +54,17 @@ impl SmallDisk {
         }
     }
 
-    /// Whole megabytes that are free.
+    /// Returns the free space in whole megabytes.
     fn available(&self) -> io::Result<u64> {
         let output = Command::new("df").args(["--block-size=1M", "--output=avail"]).arg(self.path()).output()?;
         let shown = String::from_utf8_lossy(&output.stdout);
         shown.split_whitespace().last().and_then(|number| number.parse().ok()).ok_or_else(|| io::Error::other(shown))
     }
 
-    /// Takes that file away.
+    /// Removes the filler file.
     ///
     /// # Errors
-    /// When there is none.
+    /// If there is no filler file.
     pub fn free(&self) -> io::Result<()> {
         std::fs::remove_file(self.filler())
     }

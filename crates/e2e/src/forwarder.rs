@@ -1,4 +1,5 @@
-//! An address that leads to one server, then to another, as the address of a database with a standby does; and that breaks where a test wants it to.
+//! A TCP forwarder for fault injection. It can switch to another server, like the address of a database with a standby,
+//! and can break connections at chosen points.
 
 use crate::rng::Rng;
 use crate::server::loopback;
@@ -7,7 +8,7 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// It ends with the test's process: whoever uses it comes back until it ends itself.
+/// A TCP forwarder. It runs until the test process exits, because its clients keep reconnecting until they are stopped.
 #[derive(Clone, Debug)]
 pub struct Forwarder {
     address: SocketAddr,
@@ -16,13 +17,13 @@ pub struct Forwarder {
 
 #[derive(Debug)]
 struct Way {
-    /// `None`: whoever comes finds nobody.
+    /// The server to forward to. If `None`, new connections are closed immediately.
     target: Option<SocketAddr>,
-    /// What the server does not live to hear.
+    /// The text in a request that makes the forwarder break before the server receives it.
     last: Option<&'static str>,
-    /// What ends the one connection that says it next, and whether the server hears it.
+    /// The text that closes the next connection that sends it, and whether the server still receives it.
     fatal: Option<(&'static str, bool)>,
-    /// Answers that are lost now and then: what they say, how many of a hundred, and what chooses them.
+    /// Random loss of responses: the text to match, the percentage to drop and the random number generator.
     lossy: Option<(&'static str, usize, Rng)>,
     swallowed: usize,
     connections: usize,
@@ -31,10 +32,10 @@ struct Way {
 }
 
 impl Forwarder {
-    /// One that leads there.
+    /// Starts a forwarder to `target`.
     ///
     /// # Errors
-    /// When no port is free.
+    /// If no port is free.
     pub fn to(target: SocketAddr) -> io::Result<Forwarder> {
         let listener = TcpListener::bind(loopback(0))?;
         let (target, open) = (Some(target), vec![]);
@@ -44,79 +45,82 @@ impl Forwarder {
         let this = forwarder.clone();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                // Whoever comes while nobody listens there, finds nobody here.
+                // If the target is unreachable, the client's connection is simply closed.
                 let _ = this.join(client);
             }
         });
         Ok(forwarder)
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Leads elsewhere from now on. Connections that are open end.
+    /// Switches to another target and closes all open connections.
     pub fn lead_to(&self, target: SocketAddr) {
         self.way().turn(Some(target));
     }
 
-    /// Breaks as soon as a client says this: the server does not hear it, nor anything later.
+    /// Breaks the forwarder as soon as a client sends `trigger`. The server receives neither that message nor any later
+    /// one.
     pub fn break_before(&self, last: &'static str) {
         self.way().last = Some(last);
     }
 
-    /// Leads nowhere from now on. Connections that are open end.
+    /// Stops forwarding and closes all open connections.
     pub fn break_now(&self) {
         self.way().turn(None);
     }
 
-    /// Holds back all that is said, and that a connection has ended, as a network does that is cut; or delivers it, late.
+    /// Simulates a network partition by holding back all data and connection closures. Passing false delivers them
+    /// late.
     pub fn silence(&self, is_silent: bool) {
         self.way().is_silent = is_silent;
     }
 
-    /// Ends the one connection that says this next, with no answer. `is_heard`: whether the server gets it.
+    /// Closes the next connection that sends `pattern`, without a response. `is_delivered` controls whether the server
+    /// receives the message.
     pub fn end_one_at(&self, words: &'static str, is_heard: bool) {
         self.way().fatal = Some((words, is_heard));
     }
 
-    /// Of a hundred answers that say this, so many do not arrive: their connections end instead.
+    /// Drops `percent` percent of the responses that contain `pattern` and closes their connections.
     pub fn swallow(&self, words: &'static str, percent: usize, rng: Rng) {
         self.way().lossy = Some((words, percent, rng));
     }
 
-    /// How many did not.
+    /// Returns the number of dropped responses.
     pub fn swallowed(&self) -> usize {
         self.way().swallowed
     }
 
-    /// How many connections it has led to a server.
+    /// Returns the number of connections that have been forwarded.
     pub fn connections(&self) -> usize {
         self.way().connections
     }
 
-    /// Ends one of the open connections, whatever it is doing.
+    /// Closes a random open connection.
     pub fn end_any(&self, rng: &mut Rng) {
         let way = self.way();
         if !way.open.is_empty() {
-            // One that has ended already needs no end.
+            // The connection may already be closed.
             let _ = rng.pick(&way.open).shutdown(Shutdown::Both);
         }
     }
 
-    /// Ends no more connections for what they say.
+    /// Cancels a pending [`Forwarder::end_one_at`].
     pub fn spare(&self) {
         self.way().fatal = None;
     }
 
-    /// Whether it leads nowhere.
+    /// Returns true if the forwarder has no target.
     pub fn is_broken(&self) -> bool {
         self.way().target.is_none()
     }
 
     fn way(&self) -> MutexGuard<'_, Way> {
-        // Each change is complete in itself.
+        // Every update leaves the state consistent, so poisoning can be ignored.
         self.way.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -145,11 +149,11 @@ impl Forwarder {
         }
     }
 
-    /// Carries one direction of a connection until that ends.
+    /// Forwards one direction of a connection until it closes.
     fn carry(&self, mut from: &TcpStream, mut to: &TcpStream, asks: bool) -> io::Result<()> {
         let mut chunk = vec![0; 64 * 1024];
         loop {
-            // Clients send a short message at once, so it comes in one piece.
+            // Clients send a short message in one write, so it arrives in one read.
             let said = match from.read(&mut chunk)? {
                 0 => return Ok(()),
                 length => &chunk[..length],
@@ -181,7 +185,7 @@ impl Way {
     fn turn(&mut self, target: Option<SocketAddr>) {
         (self.target, self.last) = (target, None);
         for stream in self.open.drain(..) {
-            // One that has ended already needs no end.
+            // The connection may already be closed.
             let _ = stream.shutdown(Shutdown::Both);
         }
     }

@@ -1,4 +1,4 @@
-//! Requests whose answers are bytes.
+//! A minimal HTTP client that returns response bodies as bytes.
 
 use atoll_http::header::CONTENT_LENGTH;
 use atoll_http::{Body, Connection, Request};
@@ -9,14 +9,14 @@ use std::time::Duration;
 /// The time limit of a request, including its response.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// What a server answers.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Answer {
-    /// The status.
+    /// The status code.
     pub status: u16,
-    /// The lines of its head, behind the first.
+    /// The header lines, without the status line.
     pub headers: Vec<String>,
-    /// All that follows.
+    /// The body.
     pub body: Vec<u8>,
 }
 
@@ -26,13 +26,13 @@ impl Answer {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The value of a header.
+    /// Returns the value of a header.
     pub fn header(&self, name: &str) -> Option<&str> {
         let lines = self.headers.iter().filter_map(|line| line.split_once(": "));
         lines.filter(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value).next()
     }
 
-    /// The text of a field of a JSON object without others within.
+    /// Returns the value of a string field in a flat JSON object.
     pub fn field(&self, name: &str) -> Option<String> {
         let text = String::from_utf8_lossy(&self.body);
         let (_, rest) = text.split_once(&format!("\"{name}\":\""))?;
@@ -40,10 +40,10 @@ impl Answer {
     }
 }
 
-/// Makes a request and reads the answer to its end. `head`: the method, the path, and lines of headers.
+/// Sends a request and reads the complete response. `head` holds the method and path, followed by header lines.
 ///
 /// # Errors
-/// When nobody answers, or the connection breaks.
+/// If the connection fails, times out or breaks.
 pub fn request(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result<Answer> {
     // The runtime gets a thread of its own, because some callers already run inside one.
     let run = || {

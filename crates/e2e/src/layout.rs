@@ -1,43 +1,46 @@
-//! The same tables, laid out differently: a script's plain `CREATE TABLE` statements are rewritten so that its rows lie at one
-//! site, at several, or at all of them. The script's answers must not depend on it.
+//! Runs the same script with different table layouts. Plain `CREATE TABLE` statements are rewritten so that rows are
+//! stored on one site, distributed across several, or replicated to all. The script's results must not depend on the
+//! layout.
 //!
-//! A script steers this with a comment in front of a `CREATE TABLE`:
-//! `-- layout: list(region: 'a', 'b' | 'c')` names the column and the values of all fragments but the default one,
-//! `-- layout: colocate(parent, column)` derives the table's fragmentation, `-- layout: plain` leaves the statement alone.
+//! A comment before a `CREATE TABLE` controls the rewrite:
+//!
+//! - `-- layout: list(region: 'a', 'b' | 'c')` gives the column and the values of all fragments except the default one.
+//! - `-- layout: colocate(parent, column)` derives the table's fragmentation from a parent.
+//! - `-- layout: plain` leaves the statement unchanged.
 
-/// Where the rows of a script's tables lie.
+/// The placement of a script's tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
     /// PostgreSQL itself.
     PostgreSql,
-    /// The one site of a fresh Atoll.
+    /// The single site of a new standalone server.
     OneSite,
-    /// Six fragments by a hash of the primary key, at three sites.
+    /// Six fragments, hashed on the primary key, on three sites.
     Hash,
-    /// By lists of values and a default fragment, at three sites.
+    /// List fragments and a default fragment, on three sites.
     List,
-    /// By ranges, at three sites.
+    /// Range fragments on three sites.
     Range,
-    /// As `Hash`; tables that name a parent are fragmented as it is.
+    /// Like `Hash`, but tables that name a parent are co-located with it.
     Colocated,
-    /// Copies of every table at three sites.
+    /// Every table is replicated to three sites.
     Replicated,
-    /// As `Hash`, at the nodes of a cluster, to which connections go in turn.
+    /// Like `Hash`, on the nodes of a cluster, with connections assigned round-robin.
     Nodes,
-    /// In three fragments at one node, while the first connection goes to another one.
+    /// Three fragments on one node, with the first connection going to another node.
     OtherNode,
-    /// As `Colocated`, at databases of two PostgreSQL servers.
+    /// Like `Colocated`, on two PostgreSQL servers.
     PostgreSqlSites,
-    /// As `Colocated`, at databases of two MariaDB servers.
+    /// Like `Colocated`, on two MariaDB servers.
     MariaDbSites,
-    /// As `Colocated`, at a PostgreSQL server, a MariaDB server and an embedded site.
+    /// Like `Colocated`, on a PostgreSQL server, a MariaDB server and an embedded site.
     Engines,
-    /// As `Colocated`, at three replica groups of embedded members.
+    /// Like `Colocated`, on three replica groups with embedded members.
     Groups,
 }
 
 impl Layout {
-    /// All of them.
+    /// All layouts.
     pub const ALL: [Layout; 13] = [
         Layout::PostgreSql,
         Layout::OneSite,
@@ -54,7 +57,7 @@ impl Layout {
         Layout::Groups,
     ];
 
-    /// Its name in scripts and reports.
+    /// Returns the layout's name in scripts and reports.
     pub fn name(self) -> &'static str {
         match self {
             Layout::PostgreSql => "postgres",
@@ -73,23 +76,24 @@ impl Layout {
         }
     }
 
-    /// Whether its sites are databases of their own.
+    /// Returns true if the layout uses external databases as sites.
     pub fn has_servers(self) -> bool {
         matches!(self, Layout::PostgreSqlSites | Layout::MariaDbSites | Layout::Engines)
     }
 
-    /// Whether a name in a script's condition means this layout: its own, `servers` for those with servers as sites, `mysql` for those
-    /// with MariaDB among them, or `atoll` for all but PostgreSQL.
+    /// Returns true if `name` in a script condition selects this layout. Besides the layout's own name, `servers`
+    /// selects layouts with external databases, `mysql` those that include MariaDB, and `atoll` all except PostgreSQL.
     pub fn is_called(self, name: &str) -> bool {
         name == self.name()
             || (name == "servers" && self.has_servers())
-            // What rows lie together does not depend on who has them.
+            // These layouts group rows in the same way as `Hash` and differ only in placement.
             || (name == "hash" && matches!(self, Layout::Nodes | Layout::OtherNode))
             || (name == "mysql" && matches!(self, Layout::MariaDbSites | Layout::Engines))
             || (name == "atoll" && self != Layout::PostgreSql)
     }
 
-    /// What has to be run first. `urls`: of databases that are the first of the sites; the others are embedded.
+    /// Returns the statements that create the layout's sites. The first sites use the external databases at `urls`, and
+    /// the rest are embedded.
     pub fn preparation(self, urls: &[String]) -> Vec<String> {
         if matches!(self, Layout::PostgreSql | Layout::OneSite) {
             return vec![];
@@ -107,7 +111,7 @@ impl Layout {
         members.chain((1..=3).map(site)).collect()
     }
 
-    /// The statements to run for one of a script.
+    /// Rewrites one statement of a script into the statements to run for this layout.
     pub fn rewrite(self, sql: &str) -> Vec<String> {
         let plain = || vec![sql.to_string()];
         if matches!(self, Layout::PostgreSql | Layout::OneSite) {
@@ -198,11 +202,11 @@ impl Directive {
         if let Some((parent, column)) = inside("colocate").and_then(|t| t.split_once(',')) {
             return Some(Directive::Colocate { parent: parent.trim().into(), column: column.trim().into() });
         }
-        panic!("not a layout that this suite knows: {text}")
+        panic!("unknown layout directive: {text}")
     }
 }
 
-/// What has to be known of a `CREATE TABLE` to lay it out.
+/// The parts of a `CREATE TABLE` statement that are needed to choose its layout.
 #[derive(Debug, PartialEq, Eq)]
 struct CreateTable {
     name: String,
@@ -246,7 +250,7 @@ impl CreateTable {
         Some(CreateTable { name: name.to_string(), columns, key })
     }
 
-    /// The column to split by: the first one of the key, else the first one.
+    /// Returns the fragmentation column: the first key column, or else the first column.
     fn split_column(&self) -> Option<&(String, String)> {
         match self.key.first() {
             Some(name) => self.columns.iter().find(|(n, _)| n == name),
@@ -281,7 +285,7 @@ fn is(word: &str, keyword: &str) -> bool {
     word.eq_ignore_ascii_case(keyword)
 }
 
-/// Splits at commas that are in no parentheses and no string.
+/// Splits at commas outside parentheses and string literals.
 fn top_level_items(body: &str) -> Vec<String> {
     let (mut items, mut item, mut depth, mut quoted) = (Vec::new(), String::new(), 0, false);
     for c in body.chars() {
@@ -308,9 +312,9 @@ mod tests {
     #[test]
     fn the_key_is_found_in_columns_and_constraints() {
         let t = CreateTable::parse("CREATE TABLE t (a int, b numeric(5,2) DEFAULT 1, PRIMARY KEY (a, b))")
-            .expect("a table");
+            .expect("the statement should parse");
         assert_eq!((t.key, t.columns.len()), (vec!["a".to_string(), "b".to_string()], 2));
-        let t = CreateTable::parse("CREATE TABLE t (a text, b int PRIMARY KEY);").expect("a table");
+        let t = CreateTable::parse("CREATE TABLE t (a text, b int PRIMARY KEY);").expect("the statement should parse");
         assert_eq!(t.key, ["b"]);
     }
 

@@ -1,8 +1,8 @@
-//! Black-box tests of the `atoll` binary: what a client of the wire protocol sees, and nothing of the inside.
+//! Black-box tests of the `atoll` binary, through its client interfaces only.
 //!
-//! Everything here runs against two kinds of server, a private [PostgreSQL](server::PostgreSql) and a private
-//! [Atoll](server::Atoll), so that a test's expectations are checked against the original before they are asked of Atoll.
-//! The crate depends on no other crate of the workspace: it can only find out what a user could find out.
+//! The tests run against both a private [PostgreSQL](server::PostgreSql) and a private [Atoll](server::Atoll), so their
+//! expectations are validated against PostgreSQL first. This crate depends on no other workspace crate, so it can
+//! observe only what a user could.
 
 pub mod asking;
 pub mod bank;
@@ -31,18 +31,19 @@ pub mod workload;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The root of the repository.
+/// Returns the root of the repository.
 pub fn repository() -> PathBuf {
-    // The crate lies two levels below it.
+    // This crate is two levels below the root.
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Whether the longest tests run all their cases (`ATOLL_TEST_THOROUGH`). By default they run a fixed sample.
+/// Returns true if the longest tests should run all their cases (`ATOLL_TEST_THOROUGH`). By default they run a fixed
+/// sample.
 pub fn is_thorough() -> bool {
     std::env::var_os("ATOLL_TEST_THOROUGH").is_some()
 }
 
-/// The bound on a test's running time: seconds from an environment variable, or a default.
+/// Returns a test's time budget, in seconds from an environment variable or else the default.
 pub fn budget(variable: &str, default_seconds: u64) -> Duration {
     let seconds = std::env::var(variable).ok().and_then(|s| s.parse().ok()).unwrap_or(default_seconds);
     Duration::from_secs(seconds)

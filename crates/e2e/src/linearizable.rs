@@ -1,33 +1,35 @@
-//! Whether what clients saw of one register could have happened one call after the other, each between its beginning and its answer.
+//! A linearizability checker for the history of one register. It checks whether the calls can be ordered so that each
+//! takes effect between its invocation and its response.
 //!
-//! The search is that of Wing and Gong (*Testing and Verifying Concurrent Objects*, 1993), and visits no state twice. Linearizability is local, so
-//! a history over many keys is checked key by key.
+//! The search follows Wing and Gong (*Testing and Verifying Concurrent Objects*, 1993) and never visits a state twice.
+//! Linearizability is a local property, so a multi-key history is checked one key at a time.
 //!
-//! Invariant: a call without an answer may take effect at any time after its beginning, or never; every other one takes effect exactly once.
+//! Invariant: a call without a response may take effect at any time after its invocation, or never. Every other call
+//! takes effect exactly once.
 
 use std::collections::HashSet;
 use std::time::Duration;
 
-/// What a call did.
+/// An operation on the register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// It found this value.
+    /// A read that returned this value.
     Read(i64),
-    /// It set this one.
+    /// A write of this value.
     Write(i64),
-    /// A compare-and-set that found what it expected.
+    /// A successful compare-and-set.
     Swap {
-        /// What it expected.
+        /// The expected value.
         from: i64,
-        /// What it set.
+        /// The new value.
         to: i64,
     },
-    /// A compare-and-set that did not find this value.
+    /// A failed compare-and-set that expected this value.
     Mismatch(i64),
 }
 
 impl Op {
-    /// The value afterwards, if it can happen at this one.
+    /// Returns the register's value after the operation, or `None` if the operation is impossible at `value`.
     fn after(self, value: i64) -> Option<i64> {
         match self {
             Op::Read(found) => (found == value).then_some(value),
@@ -38,31 +40,31 @@ impl Op {
     }
 }
 
-/// A call. Those that were refused for certain are no part of a history.
+/// A call in a history. Calls that definitely failed are omitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// What it did, or would have done.
+    /// The operation that was performed or attempted.
     pub op: Op,
-    /// When it began.
+    /// The invocation time.
     pub began: Duration,
-    /// When it was answered. `None`: its outcome is unknown.
+    /// The response time, or `None` if the outcome is unknown.
     pub ended: Option<Duration>,
 }
 
-/// How far one order has come.
+/// A state of the search: a partial linearization.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct State {
     value: i64,
     /// The calls that can take effect next.
     open: Vec<usize>,
-    /// The first call that has to wait for one of these.
+    /// The first call that must wait for one of the `open` calls.
     next: usize,
 }
 
-/// Looks for an order of the calls at a register that holds `initial` at first.
+/// Searches for a linearization of `history` on a register that starts at `initial`.
 ///
 /// # Errors
-/// When there is none: the calls at which the longest attempt ends, and those just before.
+/// If there is none. The message lists the calls at which the longest attempt got stuck, and those just before.
 pub fn check(initial: i64, history: &[Call]) -> Result<(), String> {
     let mut calls = history.to_vec();
     calls.sort_by_key(|call| call.began);
@@ -82,7 +84,7 @@ pub fn check(initial: i64, history: &[Call]) -> Result<(), String> {
         if answered.is_empty() {
             return Ok(());
         }
-        // The last one is tried first: the oldest that was answered.
+        // The stack pops the last entry first, which is the oldest completed call.
         for at in unknown.into_iter().chain(answered.into_iter().rev()) {
             let Some(value) = calls[at].op.after(state.value) else { continue };
             let open = state.open.iter().copied().filter(|other| *other != at).collect();
@@ -98,7 +100,7 @@ pub fn check(initial: i64, history: &[Call]) -> Result<(), String> {
     let shown = (0..furthest.next).filter(|at| at + 12 >= furthest.next || furthest.open.contains(at));
     let line =
         |at: usize| format!("\n  {} {:?}", if furthest.open.contains(&at) { "left " } else { "taken" }, calls[at]);
-    Err(format!("no order goes on from the value {}:{}", furthest.value, shown.map(line).collect::<String>()))
+    Err(format!("no linearization continues from the value {}:{}", furthest.value, shown.map(line).collect::<String>()))
 }
 
 #[cfg(test)]
@@ -107,7 +109,7 @@ mod tests {
     use super::*;
     use crate::rng::Rng;
 
-    /// In the place of the time of an answer.
+    /// The response time of a call whose outcome is unknown.
     const NEVER: u64 = u64::MAX;
 
     fn holds(history: &[(u64, u64, Op)]) -> bool {
@@ -130,12 +132,15 @@ mod tests {
 
     #[test]
     fn what_was_answered_holds() {
-        assert!(!holds(&[(0, 1, Read(7))]), "a value from nowhere");
+        assert!(!holds(&[(0, 1, Read(7))]), "a value that was never written");
         assert!(!holds(&[(0, 1, Read(1)), (2, 3, Write(1))]), "a value from the future");
         assert!(!holds(&[(0, 1, Write(1)), (2, 3, Read(0))]), "a lost write");
         assert!(!holds(&[(0, 9, Write(1)), (1, 2, Read(1)), (3, 4, Read(0))]), "a stale read");
-        assert!(!holds(&[(0, 5, Swap { from: 0, to: 1 }), (1, 6, Swap { from: 0, to: 2 })]), "two winners");
-        assert!(!holds(&[(0, 1, Write(1)), (2, 3, Mismatch(1))]), "a mismatch without a reason");
+        assert!(
+            !holds(&[(0, 5, Swap { from: 0, to: 1 }), (1, 6, Swap { from: 0, to: 2 })]),
+            "two successful swaps from the same value"
+        );
+        assert!(!holds(&[(0, 1, Write(1)), (2, 3, Mismatch(1))]), "a mismatch although the value matched");
     }
 
     #[test]
@@ -144,10 +149,10 @@ mod tests {
         assert!(holds(&[(0, NEVER, Write(1)), (1, 2, Write(2)), (3, 4, Read(2)), (5, 6, Read(1))]));
         assert!(holds(&[(0, NEVER, Swap { from: 5, to: 6 }), (1, 2, Read(0))]));
         assert!(holds(&[(0, NEVER, Write(1)), (1, 2, Mismatch(0))]));
-        assert!(!holds(&[(0, NEVER, Write(1)), (1, 2, Read(1)), (3, 4, Read(0))]), "taken back");
+        assert!(!holds(&[(0, NEVER, Write(1)), (1, 2, Read(1)), (3, 4, Read(0))]), "a write that was undone");
         assert!(!holds(&[(0, NEVER, Write(1)), (1, 2, Read(1)), (3, 4, Write(2)), (5, 6, Read(1))]), "twice");
-        assert!(!holds(&[(0, NEVER, Swap { from: 5, to: 6 }), (1, 2, Read(6))]), "without what it expected");
-        assert!(!holds(&[(0, 1, Read(1)), (2, NEVER, Write(1))]), "before it began");
+        assert!(!holds(&[(0, NEVER, Swap { from: 5, to: 6 }), (1, 2, Read(6))]), "a swap without its expected value");
+        assert!(!holds(&[(0, 1, Read(1)), (2, NEVER, Write(1))]), "a write that took effect before its invocation");
     }
 
     #[test]
@@ -156,7 +161,7 @@ mod tests {
         for n in 1..=3000 {
             let (moment, new) = (100 + 10 * n, n as i64);
             let op = *rng.pick(&[Read(value), Write(new), Swap { from: value, to: new }, Mismatch(value - 1)]);
-            value = op.after(value).expect("it was chosen to fit");
+            value = op.after(value).expect("the operation should be valid for the current value");
             let ended = if n % 700 == 0 { NEVER } else { moment + rng.bits() % 30 };
             history.push((moment - rng.bits() % 30, ended, op));
         }

@@ -1,5 +1,5 @@
-//! A private MariaDB server: in a temporary directory, on a free port of the loopback interface, ended and removed when dropped, also
-//! while a test panics. With `ATOLL_TEST_MYSQL`, the directory of MySQL's programs, it is a MySQL server instead.
+//! A private MariaDB server in a temporary directory, listening on a free loopback port. It is stopped and removed on
+//! drop, even if the test panics. If `ATOLL_TEST_MYSQL` names the directory of MySQL's binaries, MySQL is used instead.
 
 use crate::server::{Process, free_port, server_account, tail};
 use std::fs::File;
@@ -11,13 +11,13 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Who may do everything there.
+/// The user that has all privileges.
 pub const USER: &str = "app";
 
 /// The user's password.
 pub const PASSWORD: &str = "s3cret";
 
-/// A server.
+/// A private MariaDB or MySQL server.
 #[derive(Debug)]
 pub struct MariaDb {
     process: Option<Process>,
@@ -27,16 +27,16 @@ pub struct MariaDb {
     account: Option<(u32, u32)>,
     address: SocketAddr,
     settings: Vec<String>,
-    /// How many databases were asked for.
+    /// The number of databases created so far.
     databases: u32,
 }
 
-/// Whose programs are used.
+/// The paths of the MariaDB or MySQL binaries.
 #[derive(Debug)]
 struct Programs {
     server: PathBuf,
     client: PathBuf,
-    /// Makes a server's files. MySQL's server does that itself.
+    /// The program that initializes a data directory. `None` for MySQL, whose server does this itself.
     install: Option<PathBuf>,
 }
 
@@ -46,7 +46,7 @@ impl Programs {
             let directory = PathBuf::from(directory);
             return Ok(Programs { server: directory.join("mysqld"), client: directory.join("mysql"), install: None });
         }
-        // MariaDB's packages put the server where only root looks.
+        // MariaDB's packages install the server in a directory that is only on root's PATH.
         let path = std::env::var_os("PATH").unwrap_or_default();
         let directories: Vec<PathBuf> =
             std::env::split_paths(&path).chain(["/usr/sbin".into(), "/usr/bin".into()]).collect();
@@ -65,10 +65,10 @@ impl Programs {
 }
 
 impl MariaDb {
-    /// Creates and starts one.
+    /// Creates and starts a server.
     ///
     /// # Errors
-    /// When MariaDB is not installed or does not start.
+    /// If MariaDB is not installed or does not start.
     pub fn start(settings: &[&str]) -> io::Result<Self> {
         let directory = tempfile::Builder::new().prefix("atoll-mariadb-").tempdir()?;
         let account = server_account()?;
@@ -119,7 +119,7 @@ impl MariaDb {
 
     fn command(&self, program: &std::path::Path) -> Command {
         let mut command = Command::new(program);
-        // A server that starts removes temporary tables of others that it finds.
+        // Use a private TMPDIR, because a starting server deletes the temporary tables of other servers.
         command.current_dir(self.directory.path()).env("TMPDIR", self.directory.path()).stdin(Stdio::null());
         if let Some((uid, gid)) = self.account {
             command.uid(uid).gid(gid);
@@ -127,25 +127,25 @@ impl MariaDb {
         command
     }
 
-    /// Whether it is a MySQL server.
+    /// Returns true if the server is MySQL.
     pub fn is_mysql(&self) -> bool {
         self.programs.install.is_none()
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// How its user reaches a database.
+    /// Returns the connection URL of a database.
     pub fn url(&self, database: &str) -> String {
         format!("mysql://{USER}:{PASSWORD}@{}/{database}", self.address)
     }
 
-    /// Creates an empty database, and tells how its user reaches it.
+    /// Creates an empty database and returns its connection URL.
     ///
     /// # Errors
-    /// When MariaDB's client is not installed, or the server refuses.
+    /// If the MariaDB client is not installed or the statement fails.
     pub fn fresh_database(&mut self) -> io::Result<String> {
         let name = format!("test{}", self.databases);
         self.databases += 1;
@@ -153,13 +153,13 @@ impl MariaDb {
         Ok(self.url(&name))
     }
 
-    /// Runs a statement in a database: its rows, values separated by commas.
+    /// Runs a statement in a database and returns its rows as comma-separated values.
     ///
     /// # Errors
-    /// When MariaDB's client is not installed, or the server refuses.
+    /// If the MariaDB client is not installed or the statement fails.
     pub fn query(&self, database: &str, sql: &str) -> io::Result<Vec<String>> {
         let output = Command::new(&self.programs.client)
-            // Without encryption, MySQL's client has to ask for the key by which a password is hidden.
+            // Without TLS, MySQL's client must request the public key that encrypts the password.
             .args(["--no-defaults", "--loose-get-server-public-key", "--host=127.0.0.1", "--user", USER])
             .args(["--batch", "--skip-column-names", "--database", database, "--execute", sql])
             .arg(format!("--port={}", self.address.port()))
@@ -172,22 +172,23 @@ impl MariaDb {
         }
     }
 
-    /// The statements that it has received, with the settings `general-log` and `general-log-file=general`.
+    /// Returns the statements that the server has received. Requires the settings `general-log` and
+    /// `general-log-file=general`.
     pub fn general_log(&self) -> String {
         std::fs::read(self.data().join("general"))
             .map(|log| String::from_utf8_lossy(&log).into_owned())
             .unwrap_or_default()
     }
 
-    /// A setting from the next start on.
+    /// Adds a setting that takes effect at the next start.
     pub fn set(&mut self, setting: String) {
         self.settings.push(setting);
     }
 
-    /// A copy of a file that the server can read.
+    /// Copies a file to a location that the server can read, and returns the new path.
     ///
     /// # Errors
-    /// When the file system refuses.
+    /// Any file system error.
     pub fn keep(&self, file: &std::path::Path, name: &str) -> io::Result<PathBuf> {
         use std::os::unix::fs::PermissionsExt as _;
         let to = self.directory.path().join(name);
@@ -199,10 +200,10 @@ impl MariaDb {
         Ok(to)
     }
 
-    /// Starts it (again) on its port and waits until it answers.
+    /// Starts or restarts the server on its port and waits until it accepts connections.
     ///
     /// # Errors
-    /// When it does not start: the end of its log.
+    /// If it does not start. The error includes the end of its log.
     pub fn start_again(&mut self) -> io::Result<()> {
         let log = self.directory.path().join("log");
         let output = File::options().create(true).append(true).open(&log)?;
@@ -212,25 +213,25 @@ impl MariaDb {
             .arg(format!("--datadir={}", self.data().display()))
             .arg(format!("--init-file={}", self.directory.path().join("init.sql").display()))
             .arg(format!("--port={}", self.address.port()))
-            // What is committed outlives the process, if not the machine.
+            // Commits survive a crash of the process, but not of the machine.
             .args(["--innodb-flush-log-at-trx-commit=2", "--sync-binlog=0", "--max-connections=300"])
             .arg("--max-allowed-packet=16M")
-            // MariaDB's name of it, and MySQL's.
+            // The same setting under its MariaDB and MySQL names.
             .args(["--loose-innodb-log-file-size=64M", "--loose-innodb-redo-log-capacity=64M"])
-            // MySQL's alone: a second port, and encryption without being asked.
+            // MySQL only: disable the X Protocol port and automatic TLS.
             .args(["--loose-mysqlx=OFF", "--loose-auto-generate-certs=OFF"])
-            // Not what Atoll needs, so that whoever relies on the server's settings is found out.
+            // Deliberately unsuitable defaults, to expose code that relies on the server's settings.
             .args(["--character-set-server=latin1", "--sql-mode=ANSI_QUOTES", "--default-time-zone=+03:00"])
             .args(self.settings.iter().map(|setting| format!("--{setting}")));
         let mut process = Process::of(command.stdout(output.try_clone()?).stderr(output).spawn()?);
         let deadline = Instant::now() + Duration::from_secs(60);
-        // It greets whoever connects.
+        // The server is ready once it sends its handshake packet.
         while !self.greets() {
             if let Some(status) = process.ended()? {
-                return Err(io::Error::other(format!("the server ended: {status}\n{}", tail(&log))));
+                return Err(io::Error::other(format!("the server exited: {status}\n{}", tail(&log))));
             }
             if Instant::now() > deadline {
-                return Err(io::Error::other(format!("the server does not answer\n{}", tail(&log))));
+                return Err(io::Error::other(format!("the server did not respond\n{}", tail(&log))));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -241,18 +242,18 @@ impl MariaDb {
     fn greets(&self) -> bool {
         let Ok(mut stream) = TcpStream::connect(self.address) else { return false };
         let mut header = [0; 5];
-        // The length of the packet, its number, and the version of the protocol.
+        // The header consists of the packet length, the sequence number and the protocol version.
         stream.set_read_timeout(Some(Duration::from_secs(5))).is_ok()
             && stream.read_exact(&mut header).is_ok()
             && header[4] == 10
     }
 
-    /// The number of its process, if it runs.
+    /// Returns the process ID if the server is running.
     pub fn process_id(&self) -> Option<u32> {
         self.process.as_ref().map(Process::id)
     }
 
-    /// SIGKILL: the next start recovers from its log.
+    /// Kills the server with SIGKILL, so that the next start runs crash recovery.
     pub fn crash(&mut self) {
         self.process = None;
     }

@@ -1,6 +1,7 @@
-//! Stock servers as members of replica groups: the same faults and the same questions for either engine.
+//! Stock MariaDB and PostgreSQL servers as replica group members, with the same faults and queries for both engines.
 //!
-//! Invariants: a server flushes its commits; Atoll reaches a member only through that member's own [`Forwarder`].
+//! Invariants: the servers flush their commits to disk. Atoll reaches each member only through that member's own
+//! [`Forwarder`].
 
 use crate::asking::rows;
 use crate::forwarder::Forwarder;
@@ -13,43 +14,43 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// A private server.
+/// A private database server.
 #[derive(Debug)]
 pub enum Host {
-    /// Of MariaDB.
+    /// A MariaDB server.
     MariaDb(MariaDb),
-    /// Of PostgreSQL.
+    /// A PostgreSQL server.
     PostgreSql(PostgreSql),
 }
 
-/// A database of a [`Host`].
+/// A database on a [`Host`] that serves as a group member.
 #[derive(Debug)]
 pub struct Member {
-    /// Its name there.
+    /// The database's name.
     pub database: String,
-    /// The way to it.
+    /// The forwarder through which Atoll connects.
     pub way: Forwarder,
 }
 
 impl Host {
-    /// Starts a MariaDB.
+    /// Starts a MariaDB server.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If it does not start.
     pub fn mariadb() -> Host {
         let started = MariaDb::start(&["innodb-flush-log-at-trx-commit=1"]);
-        Host::MariaDb(started.unwrap_or_else(|e| panic!("a private MariaDB: {e}")))
+        Host::MariaDb(started.unwrap_or_else(|e| panic!("could not start a private MariaDB: {e}")))
     }
 
-    /// Starts a PostgreSQL.
+    /// Starts a PostgreSQL server.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If it does not start.
     pub fn postgresql() -> Host {
         Host::PostgreSql(PostgreSql::start_with(&["fsync=on", "full_page_writes=on", "max_connections=300"]))
     }
 
-    /// The one of two that is for its engine.
+    /// Returns the argument that corresponds to this server's engine.
     pub fn either<T>(&self, mariadb: T, postgresql: T) -> T {
         match self {
             Host::MariaDb(_) => mariadb,
@@ -57,7 +58,7 @@ impl Host {
         }
     }
 
-    /// Where it listens now.
+    /// Returns the current listening address.
     pub fn address(&self) -> SocketAddr {
         match self {
             Host::MariaDb(server) => server.address(),
@@ -65,28 +66,28 @@ impl Host {
         }
     }
 
-    /// Makes an empty database.
+    /// Creates an empty database with its own forwarder.
     ///
     /// # Panics
-    /// When the server refuses, or no port is free.
+    /// If the statement fails or no port is free.
     pub fn member(&self) -> Member {
         static MADE: AtomicU32 = AtomicU32::new(0);
         let database = format!("member{}", MADE.fetch_add(1, Ordering::Relaxed));
         self.ask_server(&format!("CREATE DATABASE {database}"));
-        Member { database, way: Forwarder::to(self.address()).expect("a free port") }
+        Member { database, way: Forwarder::to(self.address()).expect("a port should be free") }
     }
 
-    /// The statement that makes a site of a member.
+    /// Returns the `CREATE SITE` statement for a member.
     pub fn create_site(&self, name: &str, member: &Member) -> String {
         let (engine, user) = self.either(("mysql", format!("{USER}:{PASSWORD}")), ("postgres", "postgres".to_owned()));
         let url = format!("{engine}://{user}@{}/{}", member.way.address(), member.database);
         format!("CREATE SITE {name} ENGINE {engine} OPTIONS (url '{url}', pool_size '20')")
     }
 
-    /// Runs a statement in a database, behind Atoll's back: its rows, values separated by commas.
+    /// Runs a statement directly in a database, bypassing Atoll, and returns its rows as comma-separated values.
     ///
     /// # Panics
-    /// When it fails.
+    /// If the statement fails.
     pub fn ask(&self, database: &str, sql: &str) -> Vec<String> {
         match self {
             Host::MariaDb(server) => server.query(database, sql).unwrap_or_else(|e| panic!("{sql}: {e}")),
@@ -97,19 +98,19 @@ impl Host {
         }
     }
 
-    /// The same for what is about no database.
+    /// Like [`Host::ask`], for a statement that is not specific to a database.
     pub fn ask_server(&self, sql: &str) -> Vec<String> {
         self.ask(self.either("app", "postgres"), sql)
     }
 
-    /// All tables of a member, each with its schema.
+    /// Returns the schema-qualified names of all tables of a member.
     pub fn tables(&self, member: &Member) -> Vec<String> {
         let schemas = self.either("= database()", "IN ('atoll', 'public')");
         let all = "SELECT concat(table_schema, '.', table_name) FROM information_schema.tables";
         self.ask(&member.database, &format!("{all} WHERE table_schema {schemas} ORDER BY 1"))
     }
 
-    /// Those of them that Atoll has made for fragments; the log of a group is none.
+    /// Returns the tables that Atoll has created for fragments, excluding the group's log.
     pub fn fragments(&self, member: &Member) -> Vec<String> {
         let all = self.either(
             "SELECT table_name AS name, table_comment AS about FROM information_schema.tables WHERE table_schema = database()",
@@ -119,35 +120,35 @@ impl Host {
         self.ask(&member.database, &format!("SELECT name FROM ({all}) AS t WHERE {chosen} ORDER BY 1"))
     }
 
-    /// Leaves a member's database as it was made.
+    /// Drops and recreates a member's database.
     pub fn wipe(&self, member: &Member) {
         self.ask_server(&format!("DROP DATABASE {}{}", member.database, self.either("", " WITH (FORCE)")));
         self.ask_server(&format!("CREATE DATABASE {}", member.database));
     }
 
-    /// Sends a signal to all of its processes.
+    /// Sends a signal to all of the server's processes.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the server is not running.
     pub fn signal(&self, signal: &str) -> io::Result<()> {
         let first = match self {
             Host::MariaDb(server) => server.process_id(),
             Host::PostgreSql(server) => server.process_id(),
         };
-        let first = first.ok_or_else(|| io::Error::other("it does not run"))?;
-        // A child that has just ended needs no signal.
+        let first = first.ok_or_else(|| io::Error::other("the server is not running"))?;
+        // Ignore errors for children that have just exited.
         let send = |signal: &str, to: &[u32]| {
             Command::new("kill").arg(signal).args(to.iter().map(u32::to_string)).stderr(Stdio::null()).status()
         };
-        // So that it begins no more children.
+        // Stop the parent first so that it forks no more children.
         send("-STOP", &[first])?;
         send(signal, &[children(first)?, vec![first]].concat()).map(drop)
     }
 
-    /// SIGKILL for all of its processes.
+    /// Sends SIGKILL to all of the server's processes.
     ///
     /// # Errors
-    /// When it does not run.
+    /// If the server is not running.
     pub fn kill(&mut self) -> io::Result<()> {
         self.signal("-KILL")?;
         match self {
@@ -157,10 +158,10 @@ impl Host {
         Ok(())
     }
 
-    /// Starts it again, maybe at another address.
+    /// Restarts the server, possibly at another address.
     ///
     /// # Errors
-    /// When it does not start.
+    /// If it does not start.
     pub fn start_again(&mut self) -> io::Result<()> {
         let deadline = Instant::now() + Duration::from_secs(10);
         loop {
@@ -168,7 +169,7 @@ impl Host {
                 Host::MariaDb(server) => server.start_again(),
                 Host::PostgreSql(server) => server.start_again(),
             };
-            // PostgreSQL refuses while a process that was killed still has its memory.
+            // PostgreSQL does not start while a killed process is still attached to its shared memory.
             if started.is_ok() || Instant::now() > deadline {
                 return started;
             }
@@ -176,12 +177,12 @@ impl Host {
     }
 }
 
-/// The processes that one has started.
+/// Returns the IDs of the child processes of `parent`.
 fn children(parent: u32) -> io::Result<Vec<u32>> {
     let child = |entry: std::fs::DirEntry| {
         let id = entry.file_name().to_str()?.parse().ok()?;
         let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
-        // Behind its name: its state, and its parent.
+        // The command name is followed by the state and the parent's ID.
         (stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse() == Ok(parent)).then_some(id)
     };
     Ok(std::fs::read_dir("/proc")?.flatten().filter_map(child).collect())

@@ -1,8 +1,8 @@
-//! A network whose ways can be cut, each in one direction by itself: every place in it is a network namespace of Linux, and another one between
-//! them all passes on what they send, or not.
+//! A test network whose links can be cut in each direction separately. Every host is a Linux network namespace, and
+//! another namespace routes or drops the packets between them.
 //!
-//! Nothing has a name or an address that anybody outside could see, so networks do not disturb each other, and the system removes one when the last
-//! thread, process and file that knows of it is gone, however this process ends.
+//! The namespaces have no externally visible names or addresses, so networks do not interfere with each other. The
+//! kernel removes a namespace when its last thread, process and file descriptor are gone, however this process exits.
 
 use nix::sched::{CloneFlags, setns, unshare};
 use std::fs::File;
@@ -11,39 +11,41 @@ use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 use std::process::Command;
 
-/// Somewhere in the network, where processes can be started and connections begin.
+/// A network namespace in which processes can be started and connections opened.
 #[derive(Debug)]
 pub struct Place {
     namespace: File,
 }
 
 impl Place {
+    /// Creates a namespace.
+    ///
     /// # Errors
-    /// `PermissionDenied` where this user may not make any.
+    /// `PermissionDenied` if this user may not create namespaces.
     fn new() -> io::Result<Self> {
-        // A thread takes its namespace with it when it ends, unless somebody has opened it.
+        // A namespace disappears with its thread unless a file descriptor keeps it alive.
         let made = std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net")
         });
-        let place = Place { namespace: made.join().expect("the thread does not panic")? };
+        let place = Place { namespace: made.join().expect("the thread should not panic")? };
         place.ip("link set lo up")?;
         Ok(place)
     }
 
-    /// Does something there. Processes that it starts and connections that it makes stay there.
+    /// Runs `action` in the namespace. Processes and connections that it creates stay in the namespace.
     ///
     /// # Errors
-    /// When the system refuses to go there.
+    /// If the namespace cannot be entered.
     pub fn within<T: Send>(&self, does: impl FnOnce() -> T + Send) -> io::Result<T> {
         let there = || {
             setns(&self.namespace, CloneFlags::CLONE_NEWNET)?;
             Ok(does())
         };
-        std::thread::scope(|scope| scope.spawn(there).join().expect("what is done there does not panic"))
+        std::thread::scope(|scope| scope.spawn(there).join().expect("the action should not panic"))
     }
 
-    /// Runs `ip` there.
+    /// Runs `ip` in the namespace.
     fn ip(&self, arguments: &str) -> io::Result<()> {
         let output = self.within(|| Command::new("ip").args(arguments.split(' ')).output())?;
         let output = output.map_err(|e| io::Error::other(format!("ip: {e}; scripts/test installs it")))?;
@@ -53,39 +55,39 @@ impl Place {
         Err(io::Error::other(format!("ip {arguments}: {}", String::from_utf8_lossy(&output.stderr))))
     }
 
-    /// How processes of other places can name this one.
+    /// Returns the path by which other processes can refer to this namespace.
     fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.namespace.as_raw_fd())
     }
 }
 
-/// The network. Places have numbers from 1.
+/// The test network. Hosts are numbered from 1.
 #[derive(Debug)]
 pub struct Network {
     router: Place,
 }
 
 impl Network {
-    /// A network without places.
+    /// Creates a network without hosts.
     ///
     /// # Errors
-    /// `PermissionDenied` where this user may not make any.
+    /// `PermissionDenied` if this user may not create namespaces.
     pub fn new() -> io::Result<Self> {
         let router = Place::new()?;
-        // Which of these files it is, is known from the thread that opens it.
+        // This file applies to the namespace of the thread that opens it.
         router.within(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
         Ok(Network { router })
     }
 
-    /// The address of a place.
+    /// Returns the address of a host.
     pub fn address(id: usize) -> Ipv4Addr {
-        Ipv4Addr::new(10, 0, u8::try_from(id).expect("few places"), 1)
+        Ipv4Addr::new(10, 0, u8::try_from(id).expect("the host number should fit in a byte"), 1)
     }
 
-    /// Makes the place of that number, from which all others can be reached.
+    /// Creates the namespace of host `id` and connects it to the router.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If the namespace or its link cannot be set up.
     pub fn place(&self, id: usize) -> io::Result<Place> {
         let (place, address) = (Place::new()?, Self::address(id));
         let gate = Ipv4Addr::from(u32::from(address) + 1);
@@ -98,18 +100,18 @@ impl Network {
         Ok(place)
     }
 
-    /// From now on, whatever one place sends to the other is lost, without a word to anybody. The way back is another one.
+    /// Silently drops all packets from host `from` to host `to`. The reverse direction is unaffected.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// If the routing rule cannot be added.
     pub fn cut(&self, from: usize, to: usize) -> io::Result<()> {
         self.rule("add", from, to)
     }
 
-    /// Ends one [`Network::cut`].
+    /// Undoes one [`Network::cut`].
     ///
     /// # Errors
-    /// When there was none.
+    /// If there is no such cut.
     pub fn heal(&self, from: usize, to: usize) -> io::Result<()> {
         self.rule("delete", from, to)
     }

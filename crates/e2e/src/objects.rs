@@ -1,4 +1,4 @@
-//! A private object store that speaks S3: SeaweedFS, which `scripts/test` installs where it can.
+//! A private S3-compatible object store. Uses SeaweedFS, which `scripts/test` installs where possible.
 
 use crate::server::{Process, free_port, loopback, tail};
 use std::fs::File;
@@ -9,10 +9,10 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long it may take to start.
+/// The timeout for the store to start.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A bucket of a store of its own.
+/// A bucket in its own private store.
 #[derive(Debug)]
 pub struct Bucket {
     _process: Process,
@@ -21,10 +21,10 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Starts one; `None`: there is no such program.
+    /// Starts a store and creates the bucket. Returns `None` if SeaweedFS is not installed.
     ///
     /// # Errors
-    /// When it does not start: the reason, and the end of its log.
+    /// If the store does not start. The error includes the end of its log.
     pub fn start() -> io::Result<Option<Self>> {
         let Some(program) = program() else { return Ok(None) };
         let directory = tempfile::Builder::new().prefix("atoll-s3-").tempdir()?;
@@ -45,11 +45,11 @@ impl Bucket {
         let process = Process(command.stdout(output.try_clone()?).stderr(output).spawn()?);
         let bucket = Bucket { _process: process, address, _directory: directory };
         let began = Instant::now();
-        // As soon as it answers, the bucket can be made.
+        // Retry until the store is ready to create the bucket.
         while !bucket.make()? {
             if began.elapsed() > PATIENCE {
                 let log = tail(&bucket._directory.path().join("log"));
-                return Err(io::Error::other(format!("the object store does not start\n{log}")));
+                return Err(io::Error::other(format!("the object store did not start\n{log}")));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -69,7 +69,7 @@ impl Bucket {
         format!("http://{}/films", self.address)
     }
 
-    /// What stands behind `CREATE SITE name`.
+    /// Returns the part of the statement that follows `CREATE SITE name`.
     pub fn definition(&self) -> String {
         format!("ENGINE s3 OPTIONS (url '{}', access_key 'key', secret_key 'secret')", self.url())
     }

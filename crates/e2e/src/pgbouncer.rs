@@ -1,4 +1,4 @@
-//! A private PgBouncer in front of a private PostgreSQL. It passes on little of what clients say of their session when they connect.
+//! A private PgBouncer in front of a private PostgreSQL server. It forwards few of the clients' startup parameters.
 
 use crate::server::{Process, Server, free_port, loopback, server_account};
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// A pooler that gives each client a connection of its own.
+/// A PgBouncer in session pooling mode.
 #[derive(Debug)]
 pub struct PgBouncer {
     _process: Process,
@@ -19,13 +19,13 @@ pub struct PgBouncer {
 }
 
 impl PgBouncer {
-    /// Starts one that leads to a server.
+    /// Starts a PgBouncer in front of `server`.
     ///
     /// # Errors
-    /// When it is not installed, or does not start.
+    /// If PgBouncer is not installed or does not start.
     pub fn to(server: &dyn Server) -> io::Result<Self> {
         let mut places = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect::<Vec<_>>();
-        // Debian's package puts it where only root looks.
+        // Debian's package installs it in a directory that is only on root's PATH.
         places.push("/usr/sbin".into());
         let program = places.iter().map(|place| place.join("pgbouncer")).find(|file| file.exists());
         let program: PathBuf = program.ok_or_else(|| io::Error::other("no PgBouncer found"))?;
@@ -57,7 +57,7 @@ impl PgBouncer {
         Ok(PgBouncer { _process: process, _directory: directory, address })
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }

@@ -1,6 +1,7 @@
-//! A way between two nodes on which messages are damaged.
+//! A proxy between two nodes that corrupts messages.
 //!
-//! Nodes speak HTTP/2. Its own frames have no checksum beyond TCP's (or that of TLS), so what is damaged here is what the frames carry.
+//! Nodes use HTTP/2, whose frames have no checksum beyond that of TCP or TLS. The proxy therefore corrupts only the
+//! frame payloads.
 
 use crate::server::loopback;
 use std::io::{self, Read, Write};
@@ -9,14 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// What a client of HTTP/2 says before its first frame.
+/// The length of the HTTP/2 client connection preface.
 const PREFACE: usize = 24;
-/// Length (three bytes), type, flags, stream (four).
+/// The length of a frame header: length (3 bytes), type, flags and stream ID (4 bytes).
 const HEAD: usize = 9;
-/// The type of frames that carry something.
+/// The type of DATA frames.
 const DATA: u8 = 0;
 
-/// Leads to one address. It ends with the test's process: nodes come back to it until they end themselves.
+/// A proxy to one address. It runs until the test process exits, because nodes keep reconnecting until they are
+/// stopped.
 #[derive(Clone, Debug)]
 pub struct Proxy {
     address: SocketAddr,
@@ -25,10 +27,10 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// One that damages nothing yet.
+    /// Starts a proxy with corruption disabled.
     ///
     /// # Errors
-    /// When no port is free.
+    /// If no port is free.
     pub fn to(target: SocketAddr) -> io::Result<Proxy> {
         let listener = TcpListener::bind(loopback(0))?;
         let (damages, damaged) = (Arc::default(), Arc::default());
@@ -36,7 +38,7 @@ impl Proxy {
         let this = proxy.clone();
         std::thread::spawn(move || {
             for here in listener.incoming().flatten() {
-                // Whoever comes while nobody listens there, finds nobody here.
+                // If the target is unreachable, the client's connection is simply closed.
                 if let Ok(there) = TcpStream::connect(target) {
                     let _ = this.join(&here, &there);
                 }
@@ -45,17 +47,17 @@ impl Proxy {
         Ok(proxy)
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Turns one bit every now and then, from now on or no more.
+    /// Enables or disables periodic single-bit flips.
     pub fn damage(&self, damages: bool) {
         self.damages.store(damages, Ordering::Relaxed);
     }
 
-    /// How many were turned.
+    /// Returns the number of bits flipped.
     pub fn damaged(&self) -> usize {
         self.damaged.load(Ordering::Relaxed)
     }
@@ -73,7 +75,7 @@ impl Proxy {
         Ok(())
     }
 
-    /// Carries one direction of a connection, frame by frame, until that ends.
+    /// Forwards one direction of a connection frame by frame until it closes.
     fn carry(&self, mut from: &TcpStream, mut to: &TcpStream, preface: usize) -> io::Result<()> {
         const PAUSE: Duration = Duration::from_millis(400);
         let (mut frame, mut last) = (vec![0; preface], Instant::now());
@@ -88,7 +90,7 @@ impl Proxy {
             if frame[3] == DATA && length > 0 && self.damages.load(Ordering::Relaxed) && last.elapsed() > PAUSE {
                 last = Instant::now();
                 self.damaged.fetch_add(1, Ordering::Relaxed);
-                // The last byte belongs to a message, whatever is in front of it.
+                // The last byte is always part of a message, regardless of what precedes it.
                 frame[HEAD + length - 1] ^= 1;
             }
             to.write_all(&frame)?;

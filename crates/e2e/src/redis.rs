@@ -1,10 +1,10 @@
-//! A private Redis server with a password, which keeps nothing on disk.
+//! A private, password-protected Redis server without persistence.
 
 use crate::server::{Process, free_port};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// The server.
+/// A private Redis server.
 #[derive(Debug)]
 pub struct Redis {
     process: Option<Process>,
@@ -12,49 +12,49 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts one.
+    /// Starts a server.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If it does not start.
     pub fn start() -> Self {
-        let mut redis = Redis { process: None, port: free_port().expect("a free port").to_string() };
+        let mut redis = Redis { process: None, port: free_port().expect("a port should be free").to_string() };
         redis.restart();
         redis
     }
 
-    /// Ends it.
+    /// Kills the server.
     pub fn kill(&mut self) {
         self.process = None;
     }
 
-    /// Starts it again, empty.
+    /// Restarts the server with no data.
     ///
     /// # Panics
-    /// When it does not start.
+    /// If it does not start.
     pub fn restart(&mut self) {
         self.kill();
         let flags = ["--bind", "127.0.0.1", "--port", &self.port, "--save", "", "--requirepass", "secret"];
         let child = Command::new("redis-server").args(flags).stdout(Stdio::null()).spawn();
-        self.process = Some(Process(child.expect("redis-server is installed")));
+        self.process = Some(Process(child.expect("redis-server should be installed")));
         let began = Instant::now();
         while self.ask(&["PING"]).trim() != "PONG" {
-            assert!(began.elapsed() < Duration::from_secs(30), "Redis does not start");
+            assert!(began.elapsed() < Duration::from_secs(30), "Redis did not start");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// How it is reached.
+    /// Returns the connection URL.
     pub fn url(&self) -> String {
         format!("redis://:secret@127.0.0.1:{}", self.port)
     }
 
-    /// What it answers to a command.
+    /// Runs a command and returns its output.
     ///
     /// # Panics
-    /// Without `redis-cli`.
+    /// If `redis-cli` is not installed.
     pub fn ask(&self, command: &[&str]) -> String {
         let output =
             Command::new("redis-cli").env("REDISCLI_AUTH", "secret").args(["-p", &self.port]).args(command).output();
-        String::from_utf8_lossy(&output.expect("redis-cli is installed").stdout).into_owned()
+        String::from_utf8_lossy(&output.expect("redis-cli should be installed").stdout).into_owned()
     }
 }

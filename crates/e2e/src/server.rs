@@ -1,5 +1,5 @@
-//! Private servers: each in a temporary directory, on a free port of the loopback interface, ended and removed when dropped,
-//! also while a test panics.
+//! Private servers for tests. Each runs in a temporary directory on a free loopback port, and is stopped and removed on
+//! drop, even if the test panics.
 
 use crate::disk::SmallDisk;
 use crate::wire::{Client, Error};
@@ -13,40 +13,40 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// A server that speaks the wire protocol.
+/// A server that implements the PostgreSQL wire protocol.
 pub trait Server: Sync {
-    /// Where it listens.
+    /// Returns the listening address.
     fn address(&self) -> SocketAddr;
-    /// The superuser, who needs no password.
+    /// Returns the superuser, which needs no password.
     fn user(&self) -> &str;
-    /// The database to connect to.
+    /// Returns the database to connect to.
     fn database(&self) -> &str;
 
-    /// Its process, if it runs.
+    /// Returns the process ID if the server is running.
     fn process_id(&self) -> Option<u32>;
-    /// The signal that ends the process without a chance to tidy up.
+    /// Returns the signal that terminates the server without cleanup.
     fn crash_signal(&self) -> &str;
 
-    /// A new connection.
+    /// Opens a new connection.
     fn connect(&self) -> Result<Client, Error> {
         Client::connect(self.address(), self.user(), self.database())
     }
 
-    /// A connection URL for other clients.
+    /// Returns a connection URL for other clients.
     fn url(&self) -> String {
         format!("postgresql://{}@{}/{}", self.user(), self.address(), self.database())
     }
 }
 
-/// A server whose process can be killed and started again on the same data.
+/// A server that can be killed and restarted on the same data.
 pub trait Crash: Server {
-    /// Ends the process without a chance to tidy up.
+    /// Terminates the server without cleanup.
     fn crash(&mut self);
 
-    /// Starts it again.
+    /// Restarts the server.
     ///
     /// # Errors
-    /// When it does not start: the reason, and the end of its log.
+    /// If it does not start. The error includes the end of its log.
     fn start_again(&mut self) -> io::Result<()>;
 }
 
@@ -63,7 +63,7 @@ impl Process {
         self.0.id()
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status if the process has exited.
     pub(crate) fn ended(&mut self) -> io::Result<Option<std::process::ExitStatus>> {
         self.0.try_wait()
     }
@@ -71,14 +71,16 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Both fail only if it has ended already.
+        // Both calls fail only if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A port of the loopback interface that was free a moment ago. Below the range from which the system gives ports to clients, which
-/// would take it in between; never twice in one process, and other test processes begin elsewhere.
+/// Returns a loopback port that was free a moment ago.
+///
+/// Ports are chosen below the ephemeral range, so that no client socket takes one in the meantime. A process never gets
+/// the same port twice, and different test processes start at different offsets.
 pub fn free_port() -> io::Result<u16> {
     const FIRST: u32 = 12_000;
     const COUNT: u32 = 20_000;
@@ -98,7 +100,7 @@ pub(crate) fn loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// Connects again and again until the server answers a query, its process ends, or a minute has passed.
+/// Reconnects until the server responds to a query, its process exits, or a minute has passed.
 pub(crate) fn await_answer(
     process: &mut Process,
     log: &Path,
@@ -111,23 +113,23 @@ pub(crate) fn await_answer(
             Err(problem) => problem,
         };
         if let Some(status) = process.0.try_wait()? {
-            return Err(io::Error::other(format!("the server ended: {status}\n{}", tail(log))));
+            return Err(io::Error::other(format!("the server exited: {status}\n{}", tail(log))));
         }
         if Instant::now() > deadline {
-            return Err(io::Error::other(format!("the server does not answer: {problem}\n{}", tail(log))));
+            return Err(io::Error::other(format!("the server did not respond: {problem}\n{}", tail(log))));
         }
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// The last lines of a log.
+/// Returns the last lines of a log file.
 pub(crate) fn tail(log: &Path) -> String {
     let text = std::fs::read(log).map(|b| String::from_utf8_lossy(&b).into_owned()).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(40)..].join("\n")
 }
 
-/// A private PostgreSQL cluster: UTF8, C collation, Unicode's letters, no fsync.
+/// A private PostgreSQL cluster with UTF8 encoding, C collation, Unicode character classes and fsync off.
 #[derive(Debug)]
 pub struct PostgreSql {
     process: Option<Process>,
@@ -142,20 +144,20 @@ pub struct PostgreSql {
 }
 
 impl PostgreSql {
-    /// Creates and starts one.
+    /// Creates and starts a server.
     ///
     /// # Panics
-    /// When PostgreSQL is not installed or does not start: no test can go on without it.
+    /// If PostgreSQL is not installed or does not start.
     pub fn start() -> Self {
         Self::start_with(&[])
     }
 
-    /// The same with these settings.
+    /// Like [`PostgreSql::start`], with additional settings.
     ///
     /// # Panics
     /// As [`PostgreSql::start`].
     pub fn start_with(settings: &[&str]) -> Self {
-        Self::try_start(settings).unwrap_or_else(|e| panic!("a private PostgreSQL: {e}"))
+        Self::try_start(settings).unwrap_or_else(|e| panic!("could not start a private PostgreSQL: {e}"))
     }
 
     fn try_start(settings: &[&str]) -> io::Result<Self> {
@@ -181,7 +183,7 @@ impl PostgreSql {
             .command("initdb")
             .args(["--no-sync", "--username=postgres", "--auth=trust", "--encoding=UTF8", "--pgdata"])
             .arg(server.data())
-            // Text is ordered by its bytes; which letters are a capital's small ones, Unicode says.
+            // Sort text in byte order, but use Unicode case mapping.
             .args(["--locale=C", "--lc-ctype=C.UTF-8"])
             .output()?;
         if !init.status.success() {
@@ -204,7 +206,7 @@ impl PostgreSql {
         command
     }
 
-    /// Sends the signal and waits for the end.
+    /// Sends a signal and waits for the server to exit.
     fn end(&mut self, signal: &str) {
         let Some(mut process) = self.process.take() else {
             return;
@@ -216,31 +218,31 @@ impl PostgreSql {
         }
     }
 
-    /// What it has logged.
+    /// Returns the contents of the server log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }
 
-    /// A setting from the next start on.
+    /// Adds a setting that takes effect at the next start.
     pub fn set(&mut self, setting: &str) {
         self.settings.push(setting.to_owned());
     }
 
-    /// How a site of Atoll reaches the database.
+    /// Returns the URL with which an Atoll site connects to the database.
     pub fn url(&self) -> String {
         format!("postgres://postgres@{}/{}", self.address, self.database)
     }
 
-    /// The same by its Unix-domain socket.
+    /// Like [`PostgreSql::url`], using the Unix-domain socket.
     pub fn socket_url(&self) -> String {
         let directory = self.directory.path().display().to_string().replace('/', "%2F");
         format!("postgres://postgres@{directory}:{}/{}", self.address.port(), self.database)
     }
 
-    /// Creates an empty database; later connections go there.
+    /// Creates an empty database and uses it for later connections.
     ///
     /// # Panics
-    /// When PostgreSQL refuses.
+    /// If the statement fails.
     pub fn fresh_database(&mut self) {
         let name = format!("test{}", self.databases.fetch_add(1, Ordering::Relaxed));
         Client::connect(self.address, "postgres", "postgres")
@@ -252,14 +254,14 @@ impl PostgreSql {
 
 impl Drop for PostgreSql {
     fn drop(&mut self) {
-        // Its fast shutdown, which also ends its children; SIGKILL would leave shared memory behind.
+        // A fast shutdown also stops the child processes. SIGKILL would leak shared memory.
         self.end("-INT");
     }
 }
 
 impl Crash for PostgreSql {
     fn crash(&mut self) {
-        // Its immediate shutdown: nothing is written, and the next start recovers from the log.
+        // An immediate shutdown writes nothing, so the next start runs crash recovery.
         self.end("-QUIT");
     }
 
@@ -293,7 +295,7 @@ impl Server for PostgreSql {
     }
 
     fn crash_signal(&self) -> &str {
-        // Its immediate shutdown; SIGKILL would leave its children running on the data.
+        // Use an immediate shutdown, because SIGKILL would leave the child processes running on the data.
         "-QUIT"
     }
 
@@ -310,7 +312,7 @@ impl Server for PostgreSql {
     }
 }
 
-/// The directory of PostgreSQL's programs: of version 15, else of the newest one.
+/// Returns the directory of the PostgreSQL binaries, preferring version 15 and otherwise the newest.
 pub fn postgres_programs() -> Option<PathBuf> {
     if let Some(directory) = std::env::var_os("ATOLL_TEST_PG_BIN") {
         return Some(directory.into());
@@ -331,10 +333,11 @@ pub fn postgres_programs() -> Option<PathBuf> {
     found.pop()
 }
 
-/// The user and group to run PostgreSQL as, where it has to be another: it refuses root, and then is `postgres`, or `nobody`.
+/// Returns the user and group to run a database server as, if the current user is root. PostgreSQL does not run as
+/// root, so `postgres` or `nobody` is used.
 ///
 /// # Errors
-/// When the accounts cannot be read.
+/// If the accounts cannot be read.
 pub fn server_account() -> io::Result<Option<(u32, u32)>> {
     use std::os::unix::fs::MetadataExt;
     if std::fs::metadata("/proc/self")?.uid() != 0 {
@@ -350,24 +353,25 @@ pub fn server_account() -> io::Result<Option<(u32, u32)>> {
     Ok(Some(find("postgres").or_else(|| find("nobody")).unwrap_or((65534, 65534))))
 }
 
-/// A private Atoll: its data lies in a temporary directory and survives [`Atoll::kill`] and [`Atoll::restart`].
+/// A private Atoll server. Its data is stored in a temporary directory and survives [`Atoll::kill`] and
+/// [`Atoll::restart`].
 #[derive(Debug)]
 pub struct Atoll {
     process: Option<Process>,
     directory: TempDir,
     sql: SocketAddr,
     http: SocketAddr,
-    /// Where its data lies, if that is a file system of its own.
+    /// The dedicated file system that holds the data directory, if any.
     disk: Option<SmallDisk>,
-    /// What each connection begins with.
+    /// A statement that is run at the start of each connection.
     setting: Option<&'static str>,
 }
 
 impl Atoll {
-    /// Starts one with an empty data directory.
+    /// Starts a server with an empty data directory.
     ///
     /// # Panics
-    /// When the program is not built or does not start: no test can go on without it.
+    /// If the binary is not built or does not start.
     pub fn start() -> Self {
         Self::start_on(None)
     }
@@ -376,26 +380,26 @@ impl Atoll {
         let directory = tempfile::Builder::new().prefix("atoll-").tempdir();
         let mut atoll = Atoll {
             process: None,
-            directory: directory.unwrap_or_else(|e| panic!("a temporary directory: {e}")),
+            directory: directory.unwrap_or_else(|e| panic!("could not create a temporary directory: {e}")),
             sql: loopback(0),
             http: loopback(0),
             disk,
             setting: None,
         };
-        atoll.restart().unwrap_or_else(|e| panic!("a private Atoll: {e}"));
+        atoll.restart().unwrap_or_else(|e| panic!("could not start a private Atoll: {e}"));
         atoll
     }
 
-    /// Has each connection begin with a statement.
+    /// Runs `sql` at the start of each connection.
     pub fn with_setting(mut self, sql: &'static str) -> Self {
         self.setting = Some(sql);
         self
     }
 
-    /// Starts it again after [`Atoll::kill`] or [`Atoll::terminate`], on new ports.
+    /// Restarts the server on new ports after [`Atoll::kill`] or [`Atoll::terminate`].
     ///
     /// # Errors
-    /// When it does not start: the reason, and the end of its log.
+    /// If it does not start. The error includes the end of its log.
     pub fn restart(&mut self) -> io::Result<()> {
         self.process = None;
         self.sql = loopback(free_port()?);
@@ -418,7 +422,8 @@ impl Atoll {
         Ok(())
     }
 
-    /// Starts one whose data directory is a file system of its own with so many megabytes. `None`: mounting one is not allowed.
+    /// Starts a server whose data directory is a dedicated file system of `megabytes`. Returns `None` if mounting is
+    /// not permitted.
     ///
     /// # Panics
     /// As [`Atoll::start`].
@@ -426,23 +431,23 @@ impl Atoll {
         SmallDisk::mount(megabytes).map(|disk| Self::start_on(Some(disk)))
     }
 
-    /// Gives the file system of [`Atoll::start_on_small_disk`] another size.
+    /// Resizes the file system created by [`Atoll::start_on_small_disk`].
     ///
     /// # Errors
-    /// When the system refuses, or there is none.
+    /// If remounting fails or the server has no such file system.
     pub fn resize_disk(&self, megabytes: u32) -> io::Result<()> {
-        self.disk.as_ref().ok_or_else(|| io::Error::other("it has no disk of its own"))?.resize(megabytes)
+        self.disk.as_ref().ok_or_else(|| io::Error::other("the server has no dedicated file system"))?.resize(megabytes)
     }
 
-    /// SIGKILL: no chance to tidy up.
+    /// Kills the server with SIGKILL.
     pub fn kill(&mut self) {
         self.process = None;
     }
 
-    /// SIGTERM: asks for a graceful shutdown and waits for it.
+    /// Requests a graceful shutdown with SIGTERM and waits for it.
     ///
     /// # Errors
-    /// When it has not ended after half a minute, or not with status 0.
+    /// If the server does not exit with status 0 within 30 seconds.
     pub fn terminate(&mut self) -> io::Result<()> {
         let Some(mut process) = self.process.take() else {
             return Ok(());
@@ -451,45 +456,48 @@ impl Atoll {
         let deadline = Instant::now() + Duration::from_secs(30);
         while Instant::now() < deadline {
             if let Some(status) = process.0.try_wait()? {
-                let problem = || io::Error::other(format!("SIGTERM ended it with {status}\n{}", tail(&self.log())));
+                let problem = || {
+                    io::Error::other(format!("the server exited with {status} after SIGTERM\n{}", tail(&self.log())))
+                };
                 return if status.success() { Ok(()) } else { Err(problem()) };
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        Err(io::Error::other(format!("SIGTERM did not end it\n{}", tail(&self.log()))))
+        Err(io::Error::other(format!("the server did not exit after SIGTERM\n{}", tail(&self.log()))))
     }
 
-    /// Whether the process is there.
+    /// Returns true if the process is running.
     pub fn is_running(&mut self) -> bool {
         self.process.as_mut().is_some_and(|p| matches!(p.0.try_wait(), Ok(None)))
     }
 
-    /// Its data directory.
+    /// Returns the path of the data directory.
     pub fn data(&self) -> PathBuf {
         self.disk.as_ref().map_or_else(|| self.directory.path().join("data"), |disk| disk.path().to_owned())
     }
 
-    /// Its log.
+    /// Returns the path of the log file.
     pub fn log(&self) -> PathBuf {
         self.directory.path().join("log")
     }
 
-    /// The last lines of its log.
+    /// Returns the last lines of the log.
     pub fn log_tail(&self) -> String {
         tail(&self.log())
     }
 
-    /// Where it serves HTTP.
+    /// Returns the HTTP listening address.
     pub fn http_address(&self) -> SocketAddr {
         self.http
     }
 
-    /// The value of one series of its metrics; 0, if there is none yet.
+    /// Returns the value of a metric series, or 0 if it does not exist yet.
     ///
     /// # Panics
-    /// When it does not answer.
+    /// If the server does not respond.
     pub fn metric(&self, series: &str) -> f64 {
-        let answer = crate::http::request(self.http_address(), &["GET /metrics"], b"").expect("the server answers");
+        let answer =
+            crate::http::request(self.http_address(), &["GET /metrics"], b"").expect("the server should respond");
         String::from_utf8_lossy(&answer.body)
             .lines()
             .find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
@@ -545,10 +553,10 @@ impl Server for Atoll {
     }
 }
 
-/// The `atoll` program: `ATOLL_TEST_BIN`, or the one that was built in the same profile as this test.
+/// Returns a command for the `atoll` binary: `ATOLL_TEST_BIN`, or the one built in the same profile as this test.
 ///
 /// # Errors
-/// When it is not there.
+/// If the binary does not exist.
 pub fn atoll_command() -> io::Result<Command> {
     let program = match std::env::var_os("ATOLL_TEST_BIN") {
         Some(program) => PathBuf::from(program),
@@ -558,10 +566,10 @@ pub fn atoll_command() -> io::Result<Command> {
     command_of(program)
 }
 
-/// Another build of it.
+/// Like [`atoll_command`], for another build of the binary.
 ///
 /// # Errors
-/// The same.
+/// If the binary does not exist.
 pub(crate) fn command_of(program: PathBuf) -> io::Result<Command> {
     if !program.exists() {
         let message = format!("{} is not built: run `cargo build`", program.display());
@@ -570,7 +578,7 @@ pub(crate) fn command_of(program: PathBuf) -> io::Result<Command> {
     let mut command = Command::new(program);
     // Cargo sets this for the tests' own threads. Users run the server without it.
     command.env_remove("RUST_MIN_STACK");
-    // Settings of the person who runs the tests are not the tests' settings.
+    // Ignore the environment settings of the user who runs the tests.
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ATOLL_") {
             command.env_remove(name);

@@ -1,10 +1,13 @@
-//! Scripts in sqllogictest's form, and their runner.
+//! Parser and runner for scripts in sqllogictest format.
 //!
-//! A record is a head line, the statement, and for queries `----` and the rows; a blank line ends it. Heads are
-//! `statement ok`, `statement count N`, `statement error SQLSTATE`, `query KINDS [rowsort]`, and `run`, which [`Script::bless`] replaces by
-//! what PostgreSQL answers. In front of a head, `skipif NAME` and `onlyif NAME` name [layouts](Layout), `connection NAME`
-//! names the connection to use. `except NAME...` on a line of its own skips the whole script for these layouts.
-//! Values of a row are separated by ` | `; NULL is `NULL`, an empty string `(empty)`.
+//! A record consists of a header line, a statement and, for queries, `----` followed by the expected rows. A blank line
+//! ends the record. The headers are `statement ok`, `statement count N`, `statement error SQLSTATE`,
+//! `query KINDS [rowsort]` and `run`. [`Script::bless`] replaces `run` with PostgreSQL's result.
+//!
+//! Before a header, `skipif NAME` and `onlyif NAME` select [layouts](Layout), and `connection NAME` selects the
+//! connection. A line `except NAME...` skips the whole script for the listed layouts.
+//!
+//! The values in a row are separated by ` | `. NULL is written as `NULL` and an empty string as `(empty)`.
 
 use crate::compare::{Kind, same_rows, written_row};
 use crate::layout::Layout;
@@ -14,7 +17,7 @@ use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-/// A script.
+/// A parsed sqllogictest script.
 #[derive(Debug)]
 pub struct Script {
     path: PathBuf,
@@ -24,7 +27,7 @@ pub struct Script {
 
 #[derive(Debug)]
 enum Item {
-    /// Comments and blank lines, kept when a script is rewritten.
+    /// A line outside any record, such as a comment. It is preserved when the script is rewritten.
     Other(String),
     Record(Record),
 }
@@ -32,7 +35,7 @@ enum Item {
 #[derive(Debug)]
 struct Record {
     line: usize,
-    /// `skipif` (false) and `onlyif` (true) with the layout's name.
+    /// The record's `skipif` (false) and `onlyif` (true) conditions, each with a layout name.
     conditions: Vec<(bool, String)>,
     connection: Option<String>,
     sql: String,
@@ -48,22 +51,22 @@ enum Expected {
     Rows { kinds: Vec<Kind>, ordered: bool, rows: Vec<String> },
 }
 
-/// A record that was answered otherwise.
+/// A record whose result differed from the expected one.
 #[derive(Debug)]
 pub struct Failure {
-    /// `file:line`.
+    /// The record's location, as `file:line`.
     pub place: String,
     /// The statement.
     pub sql: String,
-    /// What was expected, and what came.
+    /// The expected and the actual result, formatted for display.
     pub difference: String,
 }
 
 impl Script {
-    /// Reads a script.
+    /// Reads and parses a script.
     ///
     /// # Panics
-    /// When it is not a script: the place is in the message.
+    /// Panics if the file cannot be read or parsed. The message includes the location.
     pub fn read(path: &Path) -> Self {
         let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         let mut script = Script { path: path.to_path_buf(), except: Vec::new(), items: Vec::new() };
@@ -116,7 +119,7 @@ impl Script {
                     ordered: sort.is_empty(),
                     rows,
                 },
-                _ => panic!("{}: not the head of a record: {line}", place()),
+                _ => panic!("{}: invalid record header: {line}", place()),
             };
             script.items.push(Item::Record(Record {
                 line: at + 1,
@@ -129,12 +132,13 @@ impl Script {
         script
     }
 
-    /// Whether the script is meant for a layout.
+    /// Returns true if the script applies to `layout`.
     pub fn is_for(&self, layout: Layout) -> bool {
         !self.except.iter().any(|name| layout.is_called(name))
     }
 
-    /// Runs the script on an empty server, with sites at `urls`. Returns how many records were run, and the failures.
+    /// Runs the script on an empty server, using the sites at `urls`. Returns the number of records run and the
+    /// failures.
     pub fn run(
         &self,
         server: &dyn Server,
@@ -167,17 +171,17 @@ impl Script {
                 fail(record.line, &record.sql, difference);
             }
             if matches!(answer, Err(Error::Io(_))) {
-                // The other records would fail with it, or hang: start anew.
+                // Reconnect, because the remaining records would otherwise fail or hang.
                 session.connections.clear();
             }
         }
         (count, failures)
     }
 
-    /// Runs the script on PostgreSQL and rewrites its expectations to what that answers.
+    /// Runs the script on PostgreSQL and rewrites the file with the results as its expectations.
     ///
     /// # Panics
-    /// When the file cannot be written, or the server is gone.
+    /// Panics if the file cannot be written or the connection to the server fails.
     pub fn bless(&mut self, server: &dyn Server) {
         let mut session = Session::new(server, Layout::PostgreSql, Protocol::Simple);
         let mut text = String::new();
@@ -219,7 +223,7 @@ impl Record {
     }
 }
 
-/// The connections of a running script.
+/// The connections of a running script, by name.
 struct Session<'a> {
     server: &'a dyn Server,
     layout: Layout,
@@ -245,7 +249,7 @@ impl<'a> Session<'a> {
         let mut reply = Reply::default();
         for (n, sql) in layout.rewrite(&record.sql).iter().enumerate() {
             let answer = connection.run(sql, protocol)?;
-            // What follows the first statement is the layout's own.
+            // Any statements after the first were added by the layout, so their results are ignored.
             if n == 0 {
                 reply = answer;
             }
@@ -281,7 +285,7 @@ fn found(answer: &Result<Reply, Error>, sql: &str) -> Expected {
     }
 }
 
-/// Whether the statement itself orders its rows: an ORDER BY outside of all parentheses.
+/// Returns true if the row order is defined: the statement is a SHOW, or has an ORDER BY outside all parentheses.
 fn is_ordered(sql: &str) -> bool {
     let (mut depth, mut quoted, mut outside) = (0, false, String::new());
     for c in sql.chars() {
@@ -317,7 +321,7 @@ fn head(expected: &Expected) -> String {
         Expected::Error(sqlstate) => format!("statement error {sqlstate}"),
         Expected::Rows { kinds, ordered, .. } => {
             let kinds: String = kinds.iter().map(|k| k.letter()).collect();
-            // A row may have no columns at all.
+            // A result can have zero columns.
             let kinds = if kinds.is_empty() { "-".to_string() } else { kinds };
             format!("query {kinds}{}", if *ordered { "" } else { " rowsort" })
         }
@@ -335,10 +339,10 @@ fn body(expected: &Expected, indent: &str) -> String {
     text
 }
 
-/// All scripts, sorted; `ATOLL_SLT=part-of-a-name` chooses some.
+/// Returns the sorted paths of all scripts. If `ATOLL_SLT` is set, returns only the paths that contain its value.
 ///
 /// # Panics
-/// When the directory cannot be read.
+/// Panics if the directory cannot be read.
 pub fn scripts() -> Vec<PathBuf> {
     let directory = crate::repository().join("tests/slt");
     let chosen = std::env::var("ATOLL_SLT").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A private replica of a private PostgreSQL, which can take its place.
+//! A streaming standby of a test PostgreSQL server, for failover tests.
 
 use crate::asking::{connect, rows};
 use crate::server::{
@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// A server that repeats what another one does, until it is promoted.
+/// A PostgreSQL server that replays a primary's WAL until it is promoted.
 #[derive(Debug)]
 pub struct Standby {
     process: Option<Process>,
@@ -24,12 +24,12 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// Copies a server and begins to follow it.
+    /// Takes a base backup of `primary` and starts a standby that streams from it.
     ///
     /// # Panics
-    /// When PostgreSQL's programs refuse: no test can go on without it.
+    /// Panics if the backup fails or the standby does not start.
     pub fn of(primary: &PostgreSql) -> Self {
-        Self::try_of(primary).unwrap_or_else(|e| panic!("a replica of a private PostgreSQL: {e}"))
+        Self::try_of(primary).unwrap_or_else(|e| panic!("could not start PostgreSQL standby: {e}"))
     }
 
     fn try_of(primary: &PostgreSql) -> io::Result<Self> {
@@ -49,7 +49,7 @@ impl Standby {
         let mut process = Process::of(
             command(directory.path(), "postgres")?
                 .args(["-D", "data", "-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories="])
-                // A standby needs room for as many prepared transactions as its primary.
+                // `max_prepared_transactions` must be at least as high as on the primary.
                 .args(["-c", "max_prepared_transactions=64", "-c", "fsync=off", "-c", "timezone=UTC"])
                 .args(["-c", &format!("port={}", address.port())])
                 .stdout(output.try_clone()?)
@@ -60,30 +60,30 @@ impl Standby {
         Ok(Standby { process: Some(process), directory, address, database: primary.database().to_owned() })
     }
 
-    /// Waits until it has repeated all that the primary has done so far.
+    /// Waits until the standby has replayed all WAL that the primary has flushed so far.
     ///
     /// # Panics
-    /// When it has not within a minute.
+    /// Panics if this takes longer than a minute.
     pub fn catch_up(&self, primary: &PostgreSql) {
         let done = rows(&mut connect(primary), "SELECT pg_current_wal_flush_lsn()").remove(0);
         let (mut here, deadline) = (connect(self), Instant::now() + Duration::from_secs(60));
         while rows(&mut here, &format!("SELECT pg_last_wal_replay_lsn() >= '{done}'")) != ["t"] {
-            assert!(Instant::now() < deadline, "the replica does not follow");
+            assert!(Instant::now() < deadline, "timed out waiting for the standby to catch up");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// Has it take the primary's place.
+    /// Promotes the standby to primary.
     ///
     /// # Panics
-    /// When it does not within a minute.
+    /// Panics if the promotion does not complete within a minute.
     pub fn promote(&self) {
         assert_eq!(rows(&mut connect(self), "SELECT pg_promote()"), ["t"]);
     }
 }
 
 fn command(directory: &Path, program: &str) -> io::Result<Command> {
-    let programs = postgres_programs().ok_or_else(|| io::Error::other("no PostgreSQL found"))?;
+    let programs = postgres_programs().ok_or_else(|| io::Error::other("could not find a PostgreSQL installation"))?;
     let mut command = Command::new(programs.join(program));
     command.current_dir(directory).env_remove("PGDATA").stdin(Stdio::null());
     if let Some((uid, gid)) = server_account()? {
@@ -117,14 +117,14 @@ impl Server for Standby {
 impl Drop for Standby {
     fn drop(&mut self) {
         let Some(mut process) = self.process.take() else { return };
-        // Its fast shutdown, which also ends its children.
+        // SIGINT requests a fast shutdown, which also terminates the child processes.
         let _ = Command::new("kill").args(["-INT", &process.id().to_string()]).status();
         let deadline = Instant::now() + Duration::from_secs(10);
         while Instant::now() < deadline && matches!(process.ended(), Ok(None)) {
             std::thread::sleep(Duration::from_millis(10));
         }
         if std::thread::panicking() {
-            println!("the end of the replica's log:\n{}", crate::server::tail(&self.directory.path().join("log")));
+            println!("last lines of the standby's log:\n{}", crate::server::tail(&self.directory.path().join("log")));
         }
     }
 }

@@ -1,7 +1,7 @@
-//! A blocking client of the wire protocol 3.0 that shows what the server said and interprets nothing.
+//! A blocking client for PostgreSQL wire protocol 3.0 that returns the server's responses without interpreting them.
 //!
-//! Values stay text as the server wrote them, so two servers' answers can be compared to the letter; an error is its
-//! SQLSTATE and message. A connection on which [`Error::Io`] occurred is unusable.
+//! Values are returned as the text that the server sent, so results from two servers can be compared exactly. An error
+//! consists of its SQLSTATE and message. A connection is unusable after an [`Error::Io`].
 
 use bytes::{Bytes, BytesMut};
 use fallible_iterator::FallibleIterator;
@@ -11,16 +11,16 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// What went wrong.
+/// A connection failure or an error reported by the server.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The connection broke, or the server sent what the protocol does not allow.
+    /// The connection failed, or the server violated the protocol.
     #[error("connection: {0}")]
     Io(#[from] io::Error),
-    /// The server refused the statement.
+    /// The server returned an error.
     #[error("{sqlstate}: {message}")]
     Sql {
-        /// The five characters of the code.
+        /// The five-character SQLSTATE code.
         sqlstate: String,
         /// The primary message.
         message: String,
@@ -28,7 +28,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The SQLSTATE; a broken connection has none.
+    /// Returns the SQLSTATE, or `None` for a connection failure.
     pub fn sqlstate(&self) -> Option<&str> {
         match self {
             Error::Io(_) => None,
@@ -37,19 +37,19 @@ impl Error {
     }
 }
 
-/// A column of an answer.
+/// A result column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
-    /// Its name.
+    /// The column name.
     pub name: String,
-    /// The OID of its type.
+    /// The OID of the column's type.
     pub type_oid: u32,
 }
 
-/// A row: the text of each value, `None` for NULL.
+/// A result row. Each value is in text format, or `None` for NULL.
 pub type Row = Vec<Option<String>>;
 
-/// The answer to one statement.
+/// The result of one statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reply {
     /// The columns, if the statement returns rows.
@@ -61,7 +61,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// The only value of an answer with one row and one column.
+    /// Returns the value if the result has exactly one row and one column and the value is not NULL.
     pub fn scalar(&self) -> Option<&str> {
         match self.rows.as_slice() {
             [row] if row.len() == 1 => row[0].as_deref(),
@@ -70,16 +70,16 @@ impl Reply {
     }
 }
 
-/// How statements are sent.
+/// The query protocol used to send statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// A `Query` message.
+    /// The simple query protocol: one `Query` message.
     Simple,
-    /// `Parse`, `Bind`, `Describe`, `Execute`, `Sync`.
+    /// The extended query protocol: `Parse`, `Bind`, `Describe`, `Execute` and `Sync`.
     Extended,
 }
 
-/// A connection.
+/// A connection to a server.
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
@@ -117,39 +117,40 @@ impl Client {
         Ok(client)
     }
 
-    /// Gives up waiting for an answer after this long.
+    /// Sets how long a read waits for the server.
     pub fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
         self.stream.set_read_timeout(Some(timeout))
     }
 
-    /// What the server last said of the transaction: `I` none, `T` in one, `E` in a failed one.
+    /// Returns the last transaction status reported by the server: `I` (idle), `T` (in a transaction) or `E` (in a
+    /// failed transaction).
     pub fn transaction_status(&self) -> char {
         char::from(self.status)
     }
 
-    /// The detail and the hint of the last refusal.
+    /// Returns the DETAIL and HINT of the last error.
     pub fn advice(&self) -> &str {
         &self.advice
     }
 
-    /// The constraint that the last refusal has named.
+    /// Returns the constraint name reported with the last error.
     pub fn constraint(&self) -> Option<&str> {
         self.constraint.as_deref()
     }
 
-    /// The messages of the notices that came with the last answer.
+    /// Returns the messages of the notices received with the last result.
     pub fn notices(&self) -> &[String] {
         &self.notices
     }
 
-    /// Runs one statement (with the simple protocol, more; the last answer is returned).
+    /// Runs `sql` with the simple query protocol. If it contains several statements, returns the last result.
     pub fn query(&mut self, sql: &str) -> Result<Reply, Error> {
         frontend::query(sql, &mut self.output)?;
         self.flush()?;
         self.collect()
     }
 
-    /// Runs one statement the way `protocol` says.
+    /// Runs one statement with the given protocol.
     pub fn run(&mut self, sql: &str, protocol: Protocol) -> Result<Reply, Error> {
         match protocol {
             Protocol::Simple => self.query(sql),
@@ -157,13 +158,13 @@ impl Client {
         }
     }
 
-    /// Runs one statement with the extended protocol; parameters and results are text.
+    /// Runs one statement with the extended query protocol. Parameters and results use text format.
     pub fn execute(&mut self, sql: &str, parameters: &[Option<&str>]) -> Result<Reply, Error> {
         let parameters: Vec<_> = parameters.iter().map(|text| text.map(str::as_bytes)).collect();
         self.execute_typed(sql, &[], false, &parameters)
     }
 
-    /// As [`Client::execute`], with parameters whose type OIDs are declared, in binary or in text format.
+    /// Like [`Client::execute`], but declares the parameters' type OIDs and can send the parameters in binary format.
     pub fn execute_typed(
         &mut self,
         sql: &str,
@@ -197,7 +198,7 @@ impl Client {
         self.collect()
     }
 
-    /// `COPY ... FROM STDIN` with this data.
+    /// Runs `COPY ... FROM STDIN` and sends `data` as its input.
     pub fn copy_in(&mut self, sql: &str, data: &[u8]) -> Result<Reply, Error> {
         frontend::query(sql, &mut self.output)?;
         self.flush()?;
@@ -221,7 +222,7 @@ impl Client {
         self.collect()
     }
 
-    /// `COPY ... TO STDOUT`: all of the data.
+    /// Runs `COPY ... TO STDOUT` and returns all of its output.
     pub fn copy_out(&mut self, sql: &str) -> Result<Vec<u8>, Error> {
         frontend::query(sql, &mut self.output)?;
         self.flush()?;
@@ -239,7 +240,8 @@ impl Client {
         }
     }
 
-    /// Asks the server to cancel what this connection is running, over a connection of its own.
+    /// Returns a function that cancels this connection's current statement by sending a cancel request on a new
+    /// connection.
     pub fn cancel_handle(&self) -> Option<impl FnOnce() -> io::Result<()> + Send + use<>> {
         let ((process, secret), address) = (self.key?, self.address);
         Some(move || {
@@ -278,7 +280,8 @@ impl Client {
         }
     }
 
-    /// Reads up to `ReadyForQuery`; a fatal error at start-up is not followed by one.
+    /// Reads a response up to `ReadyForQuery`, or until the connection closes, as it does after a fatal error at
+    /// startup.
     fn collect(&mut self) -> Result<Reply, Error> {
         let mut reply = Reply::default();
         let mut error = None;
@@ -310,7 +313,7 @@ impl Client {
                     let message = body.fields().find(|field| Ok(field.type_() == b'M'))?;
                     self.notices.extend(message.map(|field| String::from_utf8_lossy(field.value_bytes()).into_owned()));
                 }
-                // Not what this call is for: end the copy, so that the server can say so.
+                // This method has no COPY data to send. Abort the COPY so that the server reports an error.
                 backend::Message::CopyInResponse(_) => {
                     frontend::copy_fail("not expected", &mut self.output)?;
                     self.flush()?;

@@ -1,6 +1,8 @@
-//! Clients that go on working whatever happens to the servers, and note what they were told, so that it can be held against the tables afterwards.
+//! Workload clients that keep running during faults and record their outcomes, which are later checked against the
+//! tables.
 //!
-//! Invariant: an outcome counts as unknown only where the connection broke or the server said so; every other refusal has to leave no trace.
+//! Invariant: an outcome counts as unknown only if the connection broke or the server reported it as unknown. A
+//! transaction that failed with any other error must have no effect.
 
 use crate::asking::rows;
 use crate::bank::{TOTAL, Teller, is_interrupted, is_transient};
@@ -13,45 +15,46 @@ use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// A client's values and rows have numbers from its own number times this.
+/// The size of each client's range of values and row IDs. Client `n` counts up from `n * STRIDE`.
 const STRIDE: i64 = 100_000_000;
 
-/// What one client does.
+/// The workload of one client.
 pub trait Worker: Send {
-    /// What its sessions begin with.
+    /// Returns a statement to run at the start of each session, if any.
     fn setting(&self) -> Option<&'static str> {
         None
     }
 
-    /// One transaction.
+    /// Runs one transaction.
     ///
     /// # Errors
-    /// Whatever the server says; the transaction may still be open.
+    /// Returns any server or connection error. The transaction may still be open.
     fn step(&mut self, client: &mut Client) -> Result<(), Error>;
 }
 
-/// Whether a commit that has failed like this may have happened.
+/// Returns true if a commit that failed with `error` may have succeeded anyway.
 pub fn is_unknown(error: &Error) -> bool {
     error.sqlstate().is_none_or(|sqlstate| sqlstate == "40003" || sqlstate.starts_with("57P"))
 }
 
-/// The workers, as whoever causes the faults sees them.
+/// A handle to the running workers, for use by the code that injects faults.
 #[derive(Debug)]
 pub struct Load {
-    /// The transactions that each has completed.
+    /// The number of transactions completed by each worker.
     steps: Vec<AtomicUsize>,
     stop: AtomicBool,
 }
 
 impl Load {
-    /// Has the workers work while something happens. `connect`: a connection for the worker of a number. The answer: errors that no fault
-    /// explains, one line each.
+    /// Runs the workers while `scenario` executes. `connect` opens a connection for the worker with the given index.
+    /// Returns one line for each error that a fault cannot explain, up to five per worker.
     pub fn during(
         workers: Vec<&mut dyn Worker>,
         connect: &(dyn Fn(usize) -> Result<Client, Error> + Sync),
         happens: impl FnOnce(&Load),
     ) -> Vec<String> {
-        /// Also a panic stops the workers: they would be waited for.
+        /// Drop guard that stops the workers even after a panic. Otherwise the thread scope would wait for them
+        /// forever.
         struct Stop<'a>(&'a Load);
         impl Drop for Stop<'_> {
             fn drop(&mut self) {
@@ -67,20 +70,20 @@ impl Load {
             happens(load);
             load.goes_on();
             drop(stop);
-            println!("transactions of each client: {:?}", load.steps);
-            threads.into_iter().flat_map(|thread| thread.join().expect("a client does not panic")).collect()
+            println!("transactions per client: {:?}", load.steps);
+            threads.into_iter().flat_map(|thread| thread.join().expect("client thread should not panic")).collect()
         })
     }
 
-    /// Waits until every worker has completed a transaction that began after now.
+    /// Waits until every worker has completed a transaction that started after this call.
     ///
     /// # Panics
-    /// When one has not within [`PATIENCE`].
+    /// Panics if this takes longer than [`PATIENCE`].
     pub fn goes_on(&self) {
         let (began, before) = (Instant::now(), self.steps.iter().map(|steps| steps.load(Ordering::Relaxed)));
         for (at, before) in before.collect::<Vec<_>>().into_iter().enumerate() {
             while self.steps[at].load(Ordering::Relaxed) < before + 2 {
-                assert!(began.elapsed() < PATIENCE, "client {at} completes nothing");
+                assert!(began.elapsed() < PATIENCE, "client {at} made no progress");
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
@@ -94,7 +97,7 @@ impl Load {
     ) -> Vec<String> {
         let (mut session, mut strange, mut errors) = (None, BTreeSet::new(), BTreeMap::new());
         while !self.stop.load(Ordering::Relaxed) {
-            // Failure detectors need some of the processor, too.
+            // Leave CPU time for the failure detectors.
             std::thread::sleep(Duration::from_millis(5));
             let Ok(mut client) = session.take().map_or_else(|| begin_session(connect(at)?, worker), Ok) else {
                 continue;
@@ -123,7 +126,7 @@ impl Load {
 
 fn begin_session(mut client: Client, worker: &dyn Worker) -> Result<Client, Error> {
     client.set_timeout(PATIENCE)?;
-    // Deadlocks over several sites end by it.
+    // The lock timeout breaks deadlocks that span several sites.
     client.query("SET lock_timeout = '1s'")?;
     worker.setting().map(|sql| client.query(sql)).transpose()?;
     Ok(client)
@@ -132,11 +135,12 @@ fn begin_session(mut client: Client, worker: &dyn Worker) -> Result<Client, Erro
 const AT_FOLLOWERS: &str = "SET atoll.read_consistency = 'follower'";
 
 fn number(client: &mut Client, sql: &str) -> Result<i64, Error> {
-    // No row, or several, is a value that nobody has written.
+    // If there is not exactly one value, return a number that no client ever writes.
     Ok(client.query(sql)?.scalar().and_then(|text| text.parse().ok()).unwrap_or(i64::MIN))
 }
 
-/// The table `registers`, of which a few rows are in use at a time: unknown outcomes make the search long where many meet at one key.
+/// The table `registers`, used to check linearizability. Only a few rows are in use at a time, and they are rotated
+/// because many unknown outcomes on one key make the check slow.
 #[derive(Debug)]
 pub struct Registers {
     start: Instant,
@@ -146,7 +150,7 @@ pub struct Registers {
 impl Registers {
     const AT_A_TIME: usize = 3;
 
-    /// Makes the table at a site, for so many calls of [`Registers::turn`].
+    /// Creates the table on `site`, with enough rows for `turns` calls to [`Registers::turn`].
     pub fn create(client: &mut Client, site: &str, turns: usize) -> Self {
         let last = (turns + 1) * Self::AT_A_TIME - 1;
         rows(client, &format!("CREATE TABLE registers (id int PRIMARY KEY, value bigint NOT NULL) TABLESPACE {site}"));
@@ -154,12 +158,12 @@ impl Registers {
         Registers { start: Instant::now(), generation: AtomicUsize::new(0) }
     }
 
-    /// Has clients go on with other rows.
+    /// Switches the clients to the next set of rows.
     pub fn turn(&self) {
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A client, with a number from 1, that reads, writes and swaps.
+    /// Returns a client that performs reads, writes and compare-and-swap operations. `number` starts at 1.
     pub fn client(&self, number: i64, seed: u64) -> Caller<'_> {
         let rng = Rng::new(seed ^ (number << 32) as u64);
         Caller {
@@ -172,7 +176,8 @@ impl Registers {
         }
     }
 
-    /// What is wrong with the history that ends with the rows as they are now, one line each.
+    /// Checks that each register's history, ending with its current value, is linearizable. Returns one line per
+    /// violation.
     pub fn audit(&self, client: &mut Client, callers: &[Caller]) -> Vec<String> {
         let began = self.start.elapsed();
         let values = rows(client, "SELECT value FROM registers ORDER BY id");
@@ -187,20 +192,20 @@ impl Registers {
     }
 }
 
-/// A client of [`Registers`]. No value is written twice.
+/// A client of [`Registers`]. It never writes the same value twice.
 #[derive(Debug)]
 pub struct Caller<'a> {
     registers: &'a Registers,
     rng: Rng,
     next: i64,
     is_at_followers: bool,
-    /// What it expects when it swaps.
+    /// The last value observed for each key, used as the expected value in a compare-and-swap.
     seen: BTreeMap<usize, i64>,
     calls: Vec<(usize, Call)>,
 }
 
 impl Caller<'_> {
-    /// One that only reads, at followers.
+    /// Makes this a read-only client that reads from followers.
     pub fn at_followers(self) -> Self {
         Caller { is_at_followers: true, ..self }
     }
@@ -238,18 +243,20 @@ impl Worker for Caller<'_> {
     }
 }
 
-/// A client that inserts into `entries`, which has no key that would keep a row from being there twice.
+/// A client that inserts into `entries`. The table has no unique key, so an insert that is applied twice leaves a
+/// duplicate row.
 #[derive(Debug)]
 pub struct Inserter {
     next: i64,
-    /// Each of its rows has a ticket from `counter`, a single row for which all such clients wait.
+    /// True if each row gets a ticket number from `counter`, a single row on which all such clients contend.
     draws_tickets: bool,
     acknowledged: BTreeSet<i64>,
     unknown: BTreeSet<i64>,
 }
 
 impl Inserter {
-    /// Makes the tables at a site, and three clients for them: one with statements by themselves, two with transactions.
+    /// Creates the tables on `site` and returns three clients. One uses autocommit statements and two use explicit
+    /// transactions.
     pub fn create(client: &mut Client, site: &str) -> [Inserter; 3] {
         rows(client, &format!("CREATE TABLE entries (id bigint NOT NULL, ticket bigint) TABLESPACE {site}"));
         rows(client, &format!("CREATE TABLE counter (id int PRIMARY KEY, n bigint NOT NULL) TABLESPACE {site}"));
@@ -262,7 +269,7 @@ impl Inserter {
         })
     }
 
-    /// What is wrong with the tables, one line each.
+    /// Checks the tables against the clients' recorded outcomes. Returns one line per kind of violation.
     pub fn audit(client: &mut Client, inserters: &[Inserter]) -> Vec<String> {
         let mut numbers = |sql: &str| -> Vec<i64> { rows(client, sql).iter().flat_map(|n| n.parse()).collect() };
         let ids = numbers("SELECT id FROM entries ORDER BY id");
@@ -272,12 +279,12 @@ impl Inserter {
         let was_sent = |id: &i64| inserters.iter().any(|by| by.acknowledged.contains(id) || by.unknown.contains(id));
         let acknowledged = inserters.iter().flat_map(|by| &by.acknowledged).copied();
         let findings: [(&str, Vec<i64>); 5] = [
-            ("acknowledged rows are lost", acknowledged.filter(|id| ids.binary_search(id).is_err()).collect()),
-            ("refused rows are there", ids.iter().copied().filter(|id| !was_sent(id)).collect()),
-            ("rows are there twice", twice(&ids)),
-            ("tickets were drawn twice", twice(&tickets)),
+            ("acknowledged rows are missing", acknowledged.filter(|id| ids.binary_search(id).is_err()).collect()),
+            ("rejected rows are present", ids.iter().copied().filter(|id| !was_sent(id)).collect()),
+            ("rows are duplicated", twice(&ids)),
+            ("tickets were issued twice", twice(&tickets)),
             (
-                "the counter is not the number of tickets",
+                "counter does not match the number of tickets",
                 drawn.into_iter().filter(|n| *n != tickets.len() as i64).collect(),
             ),
         ];
@@ -312,11 +319,11 @@ impl Worker for Teller {
     }
 }
 
-/// A client that adds up the accounts of the [bank](crate::bank), at leaders and at followers in turn.
+/// A client that sums the account balances of the [bank](crate::bank), alternating between leader and follower reads.
 #[derive(Debug, Default)]
 pub struct Accountant {
     is_at_followers: bool,
-    /// Sums that were not the total, one line each.
+    /// One line for each torn read, in which the sum differed from the expected total.
     pub torn: Vec<String>,
 }
 
@@ -327,7 +334,7 @@ impl Worker for Accountant {
         client.query(setting)?;
         let sum = number(client, "SELECT sum(balance) FROM accounts")?;
         if sum != TOTAL && self.torn.len() < 5 {
-            self.torn.push(format!("a sum of {sum}, not {TOTAL}, was read after {setting}"));
+            self.torn.push(format!("read a sum of {sum} instead of {TOTAL} after {setting}"));
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! How fast COPY data becomes batches, on one core. `cargo bench -p atoll-front`.
+//! Measures how fast one core decodes COPY data into batches. Run it with `cargo bench -p atoll-front`.
 
-#![allow(clippy::print_stderr, reason = "a report for people")]
+#![allow(clippy::print_stderr, reason = "the benchmark prints its report")]
 
 use arrow_schema::Schema;
 use atoll_front::copy::Decoder;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 const ROWS: usize = 2_000_000;
-/// What a client puts into one CopyData message: libpq sends a line, others send blocks.
+/// The size of one CopyData message. libpq sends single lines, and other clients send blocks.
 const CHUNK: usize = 64 << 10;
 
 fn options(format: CopyFormat) -> CopyOptions {

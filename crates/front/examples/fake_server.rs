@@ -1,4 +1,4 @@
-//! The entrances before a database that does nothing: what remains is what the entrances themselves cost.
+//! Runs the listeners in front of a no-op database, to measure their own overhead.
 //!
 //! ```text
 //! cargo run --example fake_server -- 127.0.0.1:5439

@@ -1,6 +1,7 @@
-//! Whether the database can be used now. In a cluster it cannot for a moment when its nodes have to find together again; a process by itself always has it.
+//! Tracks whether the database is available. In a cluster it is briefly unavailable while the nodes reestablish a term.
+//! A standalone server is always available.
 //!
-//! Invariant: whoever needs the database meanwhile waits for a bounded time, and keeps its session.
+//! Invariant: a client that needs the database while it is unavailable waits for a bounded time and keeps its session.
 
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::Database;
@@ -10,15 +11,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// How often it is asked whether somebody has a password by now.
+/// The interval between checks of whether a role has a password.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Why a database cannot be used.
+/// The reason why a database is unavailable.
 #[derive(Clone, Debug)]
 pub enum Unavailable {
-    /// Clients wait for a while, and are told this if it lasts.
+    /// A short outage. Clients wait, and get this error if the wait times out.
     ForNow(Error),
-    /// Clients are told at once: it takes longer than anybody would wait, or for ever.
+    /// A long or permanent outage. Clients get this error immediately.
     ForLong(Error),
 }
 
@@ -30,15 +31,15 @@ impl From<Unavailable> for Error {
     }
 }
 
-/// A database, or why it cannot be used.
+/// A database, or the reason why it is unavailable.
 pub type Availability = Result<Arc<dyn Database>, Unavailable>;
 
-/// A database that can always be used.
+/// Returns the availability of a database that is always available.
 pub fn always(database: Arc<dyn Database>) -> watch::Receiver<Availability> {
     watch::channel(Ok(database)).1
 }
 
-/// What entrances find the database with.
+/// Gives the listeners access to the database, waiting for it if necessary.
 #[derive(Clone)]
 pub(crate) struct Access {
     database: watch::Receiver<Availability>,
@@ -49,7 +50,7 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// With this much time for a client to wait in.
+    /// Creates the accessor. Clients wait for the database for at most the given time.
     pub(crate) fn new(
         database: watch::Receiver<Availability>,
         password_pending: watch::Receiver<bool>,
@@ -59,7 +60,8 @@ impl Access {
         Access { database, password_pending, patience, shutdown }
     }
 
-    /// The database as clients see it. Until it has its first password, local clients could log in without one.
+    /// Returns the availability for clients. The database is withheld while its first password is pending, because
+    /// local clients could log in without one.
     fn availability(&self) -> Availability {
         let is_pending = *self.password_pending.borrow();
         let database = self.database.borrow().clone()?;
@@ -71,20 +73,20 @@ impl Access {
         Ok(database)
     }
 
-    /// Whether nobody has to wait.
+    /// Returns true if the database is available without waiting.
     pub(crate) fn is_open(&self) -> bool {
         self.availability().is_ok()
     }
 
-    /// The database, if it can be used without waiting.
+    /// Returns the database if it is available without waiting.
     pub(crate) fn current(&self) -> Option<Arc<dyn Database>> {
         self.availability().ok()
     }
 
-    /// Whether statements are answered at this moment.
+    /// Checks that statements can be executed now.
     ///
     /// # Errors
-    /// Why they are not.
+    /// The reason why they cannot.
     pub(crate) fn check(&self) -> Result<()> {
         if self.shutdown.is_cancelled() {
             return Err(shutting_down());
@@ -92,31 +94,32 @@ impl Access {
         self.availability().map(drop).map_err(Error::from)
     }
 
-    /// Resolves when this process ends.
+    /// Completes when shutdown starts.
     pub(crate) async fn until_shutdown(&self) {
         self.shutdown.cancelled().await;
     }
 
-    /// Whether somebody has a password, as far as that is known now.
+    /// Returns true if the database is available and a role has a password.
     pub(crate) fn has_password(&self) -> bool {
         self.database.borrow().as_ref().is_ok_and(|database| database.has_password())
     }
 
-    /// Resolves when somebody has one.
+    /// Completes when a role has a password.
     pub(crate) async fn until_password(&self) {
         let mut database = self.database.clone();
         while !self.has_password() {
-            // It may be set by another node, and a node that is starting has no database yet.
+            // Poll, because another node may set the password and a starting node has no database yet.
             if let Ok(Err(_)) = timeout(LOOK, database.changed()).await {
                 sleep(LOOK).await;
             }
         }
     }
 
-    /// The database, as soon as it can be used.
+    /// Waits until the database is available and returns it.
     ///
     /// # Errors
-    /// Why it cannot, when the time is up or it is in vain to wait; `AdminShutdown`.
+    /// The reason for its unavailability, after the timeout or immediately for a long outage. `AdminShutdown` during
+    /// shutdown.
     pub(crate) async fn open(&self) -> Result<Arc<dyn Database>> {
         let (mut database, mut password_pending) = (self.database.clone(), self.password_pending.clone());
         let deadline = Instant::now() + self.patience;
@@ -143,7 +146,7 @@ impl Access {
     }
 }
 
-/// What clients are told when this process ends.
+/// Returns the error that clients get at shutdown.
 pub(crate) fn shutting_down() -> Error {
     Error::new(ErrorKind::AdminShutdown, "terminating connection due to administrator command")
 }

@@ -1,7 +1,8 @@
-//! Result values of either source, row values or Arrow arrays, as one scalar view.
+//! A uniform scalar view of result values, whether they come from rows or from Arrow arrays.
 //!
-//! Invariant: every array whose type [`SqlType::of_arrow`] names becomes a [`Column`]; rare physical types are cast, once per
-//! batch, to the common one of their kind, and a value that the common one cannot hold is an error, never a wrapped number.
+//! Invariant: every array whose type [`SqlType::of_arrow`] supports can become a [`Column`]. Uncommon physical types
+//! are cast to the common type of their kind once per batch. A value that does not fit that type is an error and never
+//! wraps around.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
@@ -18,7 +19,7 @@ use atoll_model::text::Interval;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::session::ResultColumn;
 
-/// One value, wherever it lies.
+/// One result value, from a row or an Arrow array.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cell<'a> {
     Null,
@@ -80,7 +81,7 @@ impl<'a> From<&'a Value> for Cell<'a> {
     }
 }
 
-/// A column of a batch, its type resolved once.
+/// A column of a batch, downcast once to its concrete type.
 #[derive(Clone, Debug)]
 pub(crate) enum Column {
     Null,
@@ -104,7 +105,7 @@ pub(crate) enum Column {
     List(ListArray, Box<Column>),
 }
 
-/// The common physical type to which a rare one is cast.
+/// Returns the common physical type to which an uncommon one is cast.
 fn common(ty: &DataType) -> Option<DataType> {
     Some(match ty {
         DataType::Int8 | DataType::UInt8 => DataType::Int16,
@@ -125,7 +126,7 @@ fn common(ty: &DataType) -> Option<DataType> {
     })
 }
 
-/// A failed cast: a value that does not fit, or a pair of types that Arrow cannot cast.
+/// Converts the error of a failed cast: either a value is out of range, or Arrow does not support the cast.
 fn cast_error(error: &ArrowError, to: &DataType) -> Error {
     match error {
         ArrowError::CastError(why) | ArrowError::ComputeError(why) | ArrowError::ArithmeticOverflow(why) => {
@@ -135,17 +136,17 @@ fn cast_error(error: &ArrowError, to: &DataType) -> Error {
                 }
                 _ => ErrorKind::NumericOutOfRange,
             };
-            Error::new(kind, format!("a result value is out of range: {why}"))
+            Error::new(kind, format!("result value is out of range: {why}"))
         }
-        other => Error::internal(format!("a result column cannot be shown: {other}")),
+        other => Error::internal(format!("could not convert result column: {other}")),
     }
 }
 
 impl Column {
-    /// The column of an array.
+    /// Wraps an array, casting it if necessary.
     ///
     /// # Errors
-    /// 22003 or 22008 for values outside SQL's types; `Internal` for an array type that no SQL type is carried in.
+    /// 22003 or 22008 for a value outside the range of its SQL type. `Internal` for an array type that has no SQL type.
     pub(crate) fn new(array: &ArrayRef) -> Result<Column> {
         Ok(match array.data_type() {
             DataType::Null => Column::Null,
@@ -173,10 +174,11 @@ impl Column {
             }
             other => {
                 let to = common(other)
-                    .ok_or_else(|| Error::internal(format!("a result column has the Arrow type {other}")))?;
+                    .ok_or_else(|| Error::internal(format!("result column has unsupported Arrow type {other}")))?;
                 let options = CastOptions { safe: false, ..CastOptions::default() };
                 let cast = cast_with_options(array, &to, &options).map_err(|e| cast_error(&e, &to))?;
-                // A dictionary's values may be of a rare type themselves; `common` never leads back.
+                // A dictionary's values may have an uncommon type too. The recursion ends because `common` has no
+                // cycles.
                 Column::new(&cast)?
             }
         })
@@ -206,7 +208,7 @@ impl Column {
         }
     }
 
-    /// The value in a row.
+    /// Returns the value in a row.
     #[inline]
     pub(crate) fn cell(&self, row: usize) -> Cell<'_> {
         if self.is_null(row) {
@@ -235,7 +237,7 @@ impl Column {
                 Cell::Interval(Interval { months: v.months, days: v.days, micros: v.nanoseconds / 1_000 })
             }
             Column::List(a, items) => {
-                // Offsets are non-negative and ascending, as Arrow checks.
+                // Arrow guarantees that offsets are non-negative and ascending.
                 let (start, end) = (a.value_offsets()[row] as usize, a.value_offsets()[row + 1] as usize);
                 Cell::List(List::Slice { column: items, start, len: end - start })
             }
@@ -243,14 +245,14 @@ impl Column {
     }
 }
 
-/// The columns of a batch, checked against those announced.
+/// Returns the columns of a batch, after checking their number against the announced ones.
 ///
 /// # Errors
-/// As [`Column::new`]; `Internal` when their number differs.
+/// The errors of [`Column::new`], or `Internal` if the number of columns differs.
 pub(crate) fn columns_of(batch: &RecordBatch, announced: &[ResultColumn]) -> Result<Vec<Column>> {
     if batch.num_columns() != announced.len() {
         return Err(Error::internal(format!(
-            "a result batch has {} columns where {} were announced",
+            "result batch has {} columns, but {} were announced",
             batch.num_columns(),
             announced.len()
         )));
@@ -258,7 +260,7 @@ pub(crate) fn columns_of(batch: &RecordBatch, announced: &[ResultColumn]) -> Res
     batch.columns().iter().map(Column::new).collect()
 }
 
-/// The item type of an array type; for any other, the type itself.
+/// Returns the element type of an array type, or any other type unchanged.
 pub(crate) fn item_type(ty: &SqlType) -> &SqlType {
     match ty {
         SqlType::Array(item) => item,
@@ -280,7 +282,7 @@ mod tests {
     use arrow_buffer::{IntervalDayTime, i256};
     use std::sync::Arc;
 
-    /// Every physical type that [`SqlType::of_arrow`] names, with what its first value looks like.
+    /// Checks the text output of every physical type that [`SqlType::of_arrow`] supports.
     #[test]
     fn every_physical_type_is_shown() {
         let dictionary: DictionaryArray<Int8Type> = vec![Some("word"), None].into_iter().collect();
@@ -294,7 +296,10 @@ mod tests {
             (Arc::new(UInt32Array::from(vec![Some(u32::MAX), None])), "4294967295"),
             (Arc::new(UInt64Array::from(vec![Some(7), None])), "7"),
             (
-                Arc::new(arrow_cast::cast(&Int8Array::from(vec![Some(2), None]), &DataType::Float16).expect("a cast")),
+                Arc::new(
+                    arrow_cast::cast(&Int8Array::from(vec![Some(2), None]), &DataType::Float16)
+                        .expect("the cast is supported"),
+                ),
                 "2",
             ),
             (
@@ -337,8 +342,8 @@ mod tests {
             (Arc::new(list), "{1,NULL}"),
         ];
         for (array, want) in arrays {
-            let ty = SqlType::of_arrow(array.data_type()).expect("a SQL type");
-            let column = Column::new(&array).expect("a column");
+            let ty = SqlType::of_arrow(array.data_type()).expect("the array has a SQL type");
+            let column = Column::new(&array).expect("the array is a valid column");
             let mut text = Vec::new();
             write_text(&ty, column.cell(0), &atoll_model::Zone::UTC, &mut text);
             assert_eq!(String::from_utf8_lossy(&text), want, "{}", array.data_type());

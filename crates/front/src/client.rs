@@ -1,18 +1,18 @@
-//! Who has connected.
+//! The properties of a client connection.
 
 use std::net::SocketAddr;
 
-/// A client.
+/// A connected client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Client {
-    /// Its address.
+    /// The client's address.
     pub(crate) address: SocketAddr,
-    /// Whether it came encrypted.
+    /// True if the connection uses TLS.
     pub(crate) tls: bool,
 }
 
 impl Client {
-    /// Whether it runs on this machine.
+    /// Returns true if the client connected from a loopback address.
     pub(crate) fn is_local(self) -> bool {
         self.address.ip().to_canonical().is_loopback()
     }

@@ -1,4 +1,4 @@
-//! What an embedding program decides about the entrances.
+//! The configuration of the listeners.
 
 use crate::http::CorsOrigin;
 use std::net::SocketAddr;
@@ -9,27 +9,28 @@ use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// Addresses, encryption and limits of the entrances.
+/// The addresses, TLS settings and limits of the listeners.
 #[derive(Clone)]
 pub struct FrontConfig {
-    /// Where the wire protocol is served; port 0: any free one.
+    /// The address of the wire protocol listener. Port 0 selects any free port.
     pub sql_addr: SocketAddr,
-    /// Where HTTP is served, at one address at least; port 0: any free one.
+    /// The addresses of the HTTP listeners; at least one is required. Port 0 selects any free port.
     pub http_addrs: Vec<SocketAddr>,
     /// The origins whose pages may call endpoints and use blobs. If empty, CORS is off.
     pub cors_origins: Vec<CorsOrigin>,
-    /// Encryption of both. `None`: clients that insist on TLS are refused.
+    /// The TLS configuration for both protocols. If `None`, clients that require TLS are rejected.
     pub tls: Option<Tls>,
-    /// The limits.
+    /// The resource limits.
     pub limits: Limits,
-    /// Makes up the salts shown for unknown users. Keep it across restarts, or their salts tell them from real ones.
-    /// `None`: a random one.
+    /// The secret from which the salts of unknown users are derived, or `None` for a random one. It must persist across
+    /// restarts, or changing salts would reveal which users do not exist.
     pub mock_secret: Option<[u8; 32]>,
-    /// The user of HTTP requests without credentials, from loopback addresses only.
+    /// The user for HTTP requests without credentials, which are accepted only from loopback addresses.
     pub default_user: String,
-    /// The database of HTTP requests.
+    /// The database name for HTTP requests.
     pub database: String,
-    /// Somebody has a password, as is known before the database can be used. As long as nobody has one, nothing listens beyond loopback.
+    /// True if a role is known to have a password before the database is available. Until one has, the listeners bind
+    /// only to loopback addresses.
     pub is_guarded: bool,
     /// True while the server is setting its first password. Meanwhile, clients wait unless a role has a password.
     pub password_pending: watch::Receiver<bool>,
@@ -52,32 +53,33 @@ impl Default for FrontConfig {
     }
 }
 
-/// What no client may exceed.
+/// Limits on clients' resource use.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Sessions over the wire protocol that run at this node; the next is refused with 53300.
+    /// The maximum number of wire protocol sessions on this node. Further ones are rejected with 53300.
     pub max_connections: usize,
-    /// Largest message taken from a client, in bytes.
+    /// The maximum size of a client message in bytes.
     pub max_message_bytes: usize,
-    /// Prepared statements of one connection.
+    /// The maximum number of prepared statements per connection.
     pub max_statements: usize,
-    /// Portals of one connection.
+    /// The maximum number of portals per connection.
     pub max_portals: usize,
-    /// Time to authenticate.
+    /// The time within which a client must authenticate.
     pub authentication_timeout: Duration,
-    /// Time for which a client waits when the database cannot be used; then it is told so with 57P03.
+    /// How long a client waits for an unavailable database before it gets error 57P03.
     pub access_timeout: Duration,
-    /// Time given to running statements before they are cancelled, at shutdown or when another node coordinates.
+    /// How long running statements may continue before they are cancelled, at shutdown or after a coordinator change.
     pub shutdown_grace: Duration,
-    /// HTTP connections.
+    /// The maximum number of HTTP connections.
     pub max_http_connections: usize,
-    /// Largest HTTP request body, in bytes.
+    /// The maximum size of an HTTP request body in bytes.
     pub max_http_body_bytes: usize,
-    /// Rows in an HTTP answer; those beyond are left out, and the answer says so.
+    /// The maximum number of rows in an HTTP response. Further rows are omitted, and the response is marked as
+    /// truncated.
     pub max_http_rows: usize,
-    /// Bytes of an HTTP answer; a larger one is refused.
+    /// The maximum size of an HTTP response in bytes. A larger one is an error.
     pub max_http_answer_bytes: usize,
-    /// Time for an HTTP request.
+    /// The timeout of an HTTP request.
     pub http_timeout: Duration,
 }
 
@@ -100,40 +102,40 @@ impl Default for Limits {
     }
 }
 
-/// A certificate with its key.
+/// The server's TLS certificate and key.
 #[derive(Clone)]
 pub struct Tls {
     pub(crate) sql: Arc<rustls::ServerConfig>,
     pub(crate) http: Arc<rustls::ServerConfig>,
 }
 
-/// A certificate or key that cannot be used.
+/// An error in a certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The text is not PEM, or lacks what is needed.
-    #[error("cannot read the {what}: {why}")]
+    /// The input is not valid PEM or lacks the required section.
+    #[error("could not read the {what}: {why}")]
     Pem {
-        /// Certificate or key.
+        /// Either "certificate" or "key".
         what: &'static str,
-        /// What is wrong.
+        /// The cause.
         why: String,
     },
-    /// Key and certificate do not fit, or are of a kind that is not supported.
-    #[error("cannot use the certificate: {0}")]
+    /// The key does not match the certificate, or their type is not supported.
+    #[error("could not use the certificate: {0}")]
     Unusable(#[from] rustls::Error),
 }
 
 impl Tls {
-    /// From a PEM certificate chain and its PEM key.
+    /// Builds the configuration from a PEM certificate chain and its PEM key.
     ///
     /// # Errors
-    /// When they cannot be read or do not fit.
+    /// Fails if either cannot be parsed or they do not match.
     pub fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Tls, TlsError> {
         let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(certificates)
             .collect::<Result<_, _>>()
             .map_err(|e| TlsError::Pem { what: "certificate", why: e.to_string() })?;
         if chain.is_empty() {
-            return Err(TlsError::Pem { what: "certificate", why: "there is none in the file".to_string() });
+            return Err(TlsError::Pem { what: "certificate", why: "the file contains no certificate".to_string() });
         }
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|e| TlsError::Pem { what: "key", why: e.to_string() })?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -142,7 +144,7 @@ impl Tls {
             .with_no_client_auth()
             .with_single_cert(chain, key)?;
         let mut sql = config.clone();
-        // Clients that start TLS at once (`sslnegotiation=direct`) must name the protocol.
+        // Clients that use direct TLS (`sslnegotiation=direct`) must negotiate the protocol with ALPN.
         sql.alpn_protocols = vec![b"postgresql".to_vec()];
         let mut http = config;
         http.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -1,7 +1,7 @@
-//! Result values in PostgreSQL's text and binary forms.
+//! Encodes result values in PostgreSQL's text and binary formats.
 //!
-//! Invariant: the text form is that of [`atoll_model::text`]; the binary form is that of PostgreSQL's `*_send` functions
-//! (`src/backend/utils/adt`), whose epoch is 2000-01-01 and whose integers are big-endian.
+//! Invariant: the text format is that of [`atoll_model::text`]. The binary format matches PostgreSQL's `*_send`
+//! functions (`src/backend/utils/adt`), which use the epoch 2000-01-01 and big-endian integers.
 
 use crate::cells::{Cell, List, item_type};
 use atoll_model::text::{self, Inet, Interval};
@@ -9,17 +9,17 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Zone};
 
 /// Days from 1970-01-01 to PostgreSQL's epoch, 2000-01-01.
 pub(crate) const PG_EPOCH_DAYS: i32 = 10_957;
-/// The same in microseconds.
+/// Microseconds from 1970-01-01 to PostgreSQL's epoch.
 pub(crate) const PG_EPOCH_MICROS: i64 = 946_684_800_000_000;
 
-/// The form in which a value travels.
+/// The wire format of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Format {
     Text,
     Binary,
 }
 
-/// Writes the text form of a value for a session in this time zone; NULL writes nothing.
+/// Writes a value in text format, formatting timestamps in `zone`. Writes nothing for NULL.
 pub(crate) fn write_text(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>) {
     match cell {
         Cell::Null => {}
@@ -71,13 +71,13 @@ fn write_text_list(item: &SqlType, items: List<'_>, zone: &Zone, out: &mut Vec<u
 }
 
 fn mismatch(ty: &SqlType, cell: Cell<'_>) -> Error {
-    Error::internal(format!("a result column of type {ty} holds {cell:?}"))
+    Error::internal(format!("result column of type {ty} contains unexpected value {cell:?}"))
 }
 
-/// Writes the binary form of a value; NULL writes nothing.
+/// Writes a value in binary format. Writes nothing for NULL.
 ///
 /// # Errors
-/// 22003 where the value does not fit the announced type; `Internal` where it is of another kind.
+/// 22003 if the value is out of range for `ty`, and `Internal` if it has a different type.
 pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, out: &mut Vec<u8>) -> Result<()> {
     let out_of_range = || Error::new(ErrorKind::NumericOutOfRange, format!("{ty} out of range"));
     match (ty, cell) {
@@ -133,7 +133,7 @@ fn write_interval(interval: Interval, out: &mut Vec<u8>) {
     out.extend_from_slice(&interval.months.to_be_bytes());
 }
 
-/// Without trailing zeros after the point.
+/// Removes trailing zeros after the decimal point.
 fn trimmed(mut v: i128, mut scale: i8) -> (i128, i8) {
     while scale > 0 && v % 10 == 0 {
         (v, scale) = (v / 10, scale - 1);
@@ -141,13 +141,13 @@ fn trimmed(mut v: i128, mut scale: i8) -> (i128, i8) {
     (v, scale)
 }
 
-/// Base-10000 digits, most significant first, aligned at the decimal point.
+/// Writes a `numeric` as base-10000 digits, most significant first, aligned at the decimal point.
 fn write_numeric(v: i128, scale: i8, out: &mut Vec<u8>) {
     let shown = i16::from(scale.max(0));
     let mut groups = [0i16; 24];
     let mut count = 0;
     let mut magnitude = v.unsigned_abs();
-    // Digits after the point fill whole groups of four; a negative scale stands for zeros before the point.
+    // Pad the fractional digits to whole groups of four. A negative scale adds zeros before the decimal point.
     let (mut pad, mut weight) = if scale >= 0 {
         ((4 - shown % 4) % 4, -((shown + 3) / 4) - 1)
     } else {
@@ -186,7 +186,7 @@ fn write_binary_array(ty: &SqlType, items: List<'_>, out: &mut Vec<u8>) -> Resul
                 (SqlType::Array(inner), Some(Cell::List(next))) => (leaf, level) = (inner, next),
                 (SqlType::Array(_), _) => {
                     return Err(Error::unsupported(
-                        "arrays of arrays with NULL or empty elements in binary form are not supported",
+                        "nested arrays with NULL or empty elements are not supported in binary format",
                     ));
                 }
                 _ => break,
@@ -215,13 +215,13 @@ fn write_binary_array(ty: &SqlType, items: List<'_>, out: &mut Vec<u8>) -> Resul
 
 fn write_elements(leaf: &SqlType, items: List<'_>, shape: &[usize], nulls: &mut bool, out: &mut Vec<u8>) -> Result<()> {
     if shape.first() != Some(&items.len()) {
-        return Err(Error::unsupported("arrays of arrays of different lengths in binary form are not supported"));
+        return Err(Error::unsupported("nested arrays of different lengths are not supported in binary format"));
     }
     for cell in items.iter() {
         match cell {
             Cell::List(inner) => write_elements(leaf, inner, &shape[1..], nulls, out)?,
             _ if shape.len() > 1 => {
-                return Err(Error::unsupported("arrays of arrays with NULL elements in binary form are not supported"));
+                return Err(Error::unsupported("nested arrays with NULL elements are not supported in binary format"));
             }
             Cell::Null => {
                 *nulls = true;
@@ -233,10 +233,10 @@ fn write_elements(leaf: &SqlType, items: List<'_>, shape: &[usize], nulls: &mut 
     Ok(())
 }
 
-/// Writes a field that is `oid` or `oid[]`: numbers of four bytes.
+/// Writes an `oid` or `oid[]` field in binary format, with four bytes per OID.
 ///
 /// # Errors
-/// 22003 for what is no object id.
+/// 22003 if a value is out of range for an OID.
 pub(crate) fn write_oids(cell: Cell<'_>, out: &mut Vec<u8>) -> Result<()> {
     let items = match cell {
         Cell::List(items) => items,
@@ -268,26 +268,26 @@ fn write_oid(cell: Cell<'_>, out: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-/// A length in a message. What does not fit has been refused by the limit on messages before.
+/// Writes a length as a big-endian `i32`. Saturates, since the message size limit rejects larger values.
 fn put_i32(n: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&i32::try_from(n).unwrap_or(i32::MAX).to_be_bytes());
 }
 
-/// Writes a value behind its length.
+/// Writes the output of `body`, prefixed with its length.
 fn sized(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
     let at = out.len();
     out.extend_from_slice(&[0; 4]);
     body(out)?;
     let len = i32::try_from(out.len() - at - 4)
-        .map_err(|_| Error::new(ErrorKind::ProgramLimit, "a value is too large for a message"))?;
+        .map_err(|_| Error::new(ErrorKind::ProgramLimit, "value is too large for a protocol message"))?;
     out[at..at + 4].copy_from_slice(&len.to_be_bytes());
     Ok(())
 }
 
-/// Writes a field of a DataRow: its length and the value; -1 for NULL.
+/// Writes a DataRow field: the length followed by the value, or a length of -1 for NULL.
 ///
 /// # Errors
-/// As [`write_binary`].
+/// See [`write_binary`].
 #[inline]
 pub(crate) fn write_field(ty: &SqlType, cell: Cell<'_>, format: Format, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
     if let Cell::Null = cell {

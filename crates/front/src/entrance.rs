@@ -1,6 +1,7 @@
-//! Where clients come in: an address, and who may reach it.
+//! TCP listener for client connections.
 //!
-//! Invariant: nothing listens beyond loopback until somebody has a password, as nobody could log in from there. Once it does, it goes on.
+//! Invariant: the server listens only on loopback until some role has a password, because no remote client could log in
+//! before then. Once it listens on the configured address, it never reverts to loopback.
 
 use crate::access::Access;
 use atoll_model::{Error, ErrorKind, Result};
@@ -9,33 +10,34 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// Clients that wait to be accepted, at most.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
 
-/// How long nobody is accepted after that has failed. It is mostly for want of descriptors, and some will be free later.
+/// Delay after a failed `accept`. The usual cause is a temporary lack of file descriptors.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How long after an address could not be listened at that is tried again.
+/// Delay between attempts to listen on the configured address.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// An address for clients.
+/// A listener for SQL or HTTP clients.
 pub(crate) struct Entrance {
     what: &'static str,
-    /// Where it listens now. `None`: nowhere, as somebody else has this port of the loopback.
+    /// The listening socket. `None` if the fallback to loopback failed, for example because the port is in use.
     listener: Option<TcpListener>,
     address: SocketAddr,
-    /// Whether it listens at that address, and not at loopback in its place.
+    /// True if the socket listens on `address`, false while loopback is used instead.
     is_wide: bool,
     access: Access,
 }
 
 impl Entrance {
-    /// Listens at an address; port 0: any free one. `is_guarded`: somebody has a password, as is known before the database says so.
+    /// Opens a listener for `address`. Port 0 selects a free port. `is_guarded` is true if some role is known to have a
+    /// password before the database is available.
     ///
     /// # Errors
-    /// `Io`, when the address is taken, or none of this machine.
+    /// `Io` if the address is in use or does not belong to this machine.
     pub(crate) fn open(address: SocketAddr, what: &'static str, access: Access, is_guarded: bool) -> Result<Entrance> {
-        let failed = |e: io::Error| Error::new(ErrorKind::Io, format!("cannot listen on {address} for {what}: {e}"));
+        let failed = |e: io::Error| Error::new(ErrorKind::Io, format!("could not listen on {address} for {what}: {e}"));
         let socket = bind(address).map_err(failed)?;
         let address = socket.local_addr().map_err(failed)?;
         if address.ip().to_canonical().is_loopback() || is_guarded || access.has_password() {
@@ -43,16 +45,16 @@ impl Entrance {
             return Ok(Entrance { what, listener, address, is_wide: true, access });
         }
         drop(socket);
-        tracing::info!(%address, "listening beyond loopback for {what} as soon as somebody has a password");
+        tracing::info!(%address, "listening for {what} on loopback only until a role has a password");
         Ok(Entrance { what, listener: inside(address), address, is_wide: false, access })
     }
 
-    /// Where it listens now, or will.
+    /// Returns the current listening address, or the configured address if there is no socket.
     pub(crate) fn address(&self) -> SocketAddr {
         self.listener.as_ref().and_then(|listener| listener.local_addr().ok()).unwrap_or(self.address)
     }
 
-    /// Hands each client over that comes until shutdown.
+    /// Accepts connections and passes each to the callback, until shutdown.
     pub(crate) async fn admit(mut self, mut client: impl FnMut(TcpStream, SocketAddr)) {
         let mut has_failed = false;
         loop {
@@ -71,20 +73,20 @@ impl Entrance {
             }
             match self.widen() {
                 Ok(()) => {
-                    tracing::info!(address = %self.address, "somebody has a password: listening beyond loopback for {}", self.what);
+                    tracing::info!(address = %self.address, "listening beyond loopback for {} because a role now has a password", self.what);
                 }
                 Err(error) if !has_failed => {
                     has_failed = true;
-                    tracing::error!(address = %self.address, %error, "cannot listen beyond loopback for {}; trying again", self.what);
+                    tracing::error!(address = %self.address, %error, "could not listen beyond loopback for {}, retrying", self.what);
                 }
                 Err(_) => {}
             }
         }
     }
 
-    /// Listens at the address that was asked for; if that fails, at loopback as before.
+    /// Switches to the configured address. Falls back to loopback on failure.
     fn widen(&mut self) -> io::Result<()> {
-        // An address that stands for all includes loopback, where only one can listen.
+        // Close the loopback socket first, because it conflicts with a wildcard address on the same port.
         self.listener = None;
         let listening = bind(self.address).and_then(|socket| socket.listen(BACKLOG));
         self.is_wide = listening.is_ok();
@@ -97,30 +99,33 @@ impl Entrance {
     }
 }
 
-/// Takes an address, and does not listen there yet.
+/// Binds a socket to `address` without listening on it.
 fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // Connections of an earlier process that linger do not hold it up.
+    // Allow binding while connections of a previous process are in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     Ok(socket)
 }
 
-/// Listens at the same port of the loopback. That is not what was asked for, so it may fail.
+/// Listens on the loopback interface at the port of `address`. Failure is only logged, because this is not the
+/// configured address.
 fn inside(address: SocketAddr) -> Option<TcpListener> {
     let inside = SocketAddr::from((Ipv4Addr::LOCALHOST, address.port()));
     let listening = bind(inside).and_then(|socket| socket.listen(BACKLOG));
-    listening.inspect_err(|error| tracing::warn!("nobody is let in at {inside} in place of {address}: {error}")).ok()
+    listening
+        .inspect_err(|error| tracing::warn!("could not listen on {inside} as a fallback for {address}: {error}"))
+        .ok()
 }
 
-/// Never ends by itself.
+/// Accepts connections in a loop. Never returns.
 async fn accept(listener: Option<&TcpListener>, client: &mut impl FnMut(TcpStream, SocketAddr)) {
     let Some(listener) = listener else { return std::future::pending().await };
     loop {
         match listener.accept().await {
             Ok((socket, address)) => client(socket, address),
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
+                tracing::warn!(%error, "could not accept new connection");
                 tokio::time::sleep(PAUSE).await;
             }
         }

@@ -1,9 +1,10 @@
-//! Atoll's entrances: PostgreSQL wire protocol, HTTP, authentication, metrics.
+//! Atoll's front end: the PostgreSQL wire protocol, HTTP, authentication and metrics.
 //!
-//! Clients may come to any node of a cluster: their sessions run there, and wait when its nodes have to find together again.
+//! Clients may connect to any node of a cluster. Their sessions run on that node, and wait while the cluster changes
+//! its coordinator or membership.
 //!
-//! Invariant: an entrance knows the SQL engine only through [`atoll_ports::session`]; whatever a client sends ends in an answer
-//! or in an error with a SQLSTATE, never in a panic, and costs no more than its limit.
+//! Invariants: the front end accesses the SQL engine only through [`atoll_ports::session`]. Any client input results in
+//! a response or an error with a SQLSTATE, never a panic, and uses resources only up to the configured limits.
 
 mod access;
 mod cells;
@@ -35,10 +36,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How often histograms are compacted: without it they would grow with every statement.
+/// The interval at which histograms are compacted. Otherwise they would grow with every statement.
 const METRICS_UPKEEP: Duration = Duration::from_secs(5);
 
-/// The running entrances.
+/// A handle to the running listeners.
 pub struct FrontHandle {
     sql_addr: SocketAddr,
     http_addrs: Vec<SocketAddr>,
@@ -53,23 +54,24 @@ impl FrontHandle {
         self.database.clone()
     }
 
-    /// Where the wire protocol was served first.
+    /// Returns the address to which the wire protocol listener was first bound.
     pub fn sql_addr(&self) -> SocketAddr {
         self.sql_addr
     }
 
-    /// Where HTTP was served first: at the first address of the configuration.
+    /// Returns the address to which the first configured HTTP listener was first bound.
     pub fn http_addr(&self) -> SocketAddr {
         self.http_addrs[0]
     }
 
-    /// All addresses where that was so, in the order of the configuration.
+    /// Returns the addresses to which the HTTP listeners were first bound, in configuration order.
     pub fn http_addrs(&self) -> &[SocketAddr] {
         &self.http_addrs
     }
 
-    /// Takes no more clients, tells the idle ones that the server goes (57P01), gives running statements their grace
-    /// ([`Limits::shutdown_grace`]), cancels the rest. Returns when all connections are closed.
+    /// Shuts the listeners down and waits until all connections are closed.
+    ///
+    /// Idle clients get error 57P01. Running statements are cancelled after [`Limits::shutdown_grace`].
     pub async fn shutdown(&self) {
         self.shutdown.cancel();
         self.tasks.wait().await;
@@ -77,18 +79,20 @@ impl FrontHandle {
 }
 
 impl Drop for FrontHandle {
-    /// Without its handle nobody could stop the entrances any more.
+    /// Starts the shutdown, because the listeners could not be stopped without their handle.
     fn drop(&mut self) {
         self.shutdown.cancel();
     }
 }
 
-/// Opens the entrances to a database, which may be [unavailable](Unavailable) at times. What else HTTP clients ask for is up to `process`.
+/// Starts the listeners for a database, which may be [unavailable](Unavailable) at times. `process` serves the HTTP
+/// requests that concern the process itself.
 ///
-/// Nothing listens beyond loopback until somebody has a password.
+/// The listeners bind only to loopback addresses until a role has a password.
 ///
 /// # Errors
-/// `Io` when an address is taken, or there are no threads; `Internal` when the operating system has no random numbers.
+/// `Io` if an address is in use or threads cannot be started. `Internal` if the operating system cannot provide random
+/// numbers.
 pub async fn serve(
     config: FrontConfig,
     database: watch::Receiver<Availability>,
@@ -104,7 +108,7 @@ pub async fn serve(
         Access::new(database.clone(), config.password_pending.clone(), config.limits.access_timeout, shutdown.clone());
     let sql_entrance = Entrance::open(config.sql_addr, "SQL", access.clone(), config.is_guarded)?;
     if config.http_addrs.is_empty() {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, "HTTP needs an address"));
+        return Err(Error::new(ErrorKind::InvalidParameterValue, "at least one HTTP address is required"));
     }
     let http_entrances = config
         .http_addrs
@@ -122,7 +126,7 @@ pub async fn serve(
             }
         });
     }
-    let no_threads = |e| Error::new(ErrorKind::Io, format!("cannot start threads for connections: {e}"));
+    let no_threads = |e| Error::new(ErrorKind::Io, format!("could not start connection threads: {e}"));
     let sql = wire::Server::new(&config, secret, access.clone(), shutdown.clone()).map_err(no_threads)?;
     let sql = Arc::new(sql);
     let http = Arc::new(http::Server::new(&config, secret, access, process, metrics, shutdown.clone()));

@@ -1,7 +1,7 @@
-//! What the entrances count, for Prometheus.
+//! Prometheus metrics of the SQL and HTTP listeners.
 //!
-//! Invariant: labels come from closed sets (statement kinds, SQLSTATEs), so the number of series is bounded; handles are
-//! made once, because a statement may take no longer than a few microseconds.
+//! Invariant: labels come from closed sets (statement kinds, SQLSTATEs), so the number of series is bounded. Handles
+//! are created once, because a statement may take only a few microseconds.
 
 use atoll_model::Error;
 use metrics::{
@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The kinds of statements that are told apart.
+/// The statement categories used as metric labels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Select,
@@ -35,7 +35,7 @@ impl Kind {
         (Kind::Other, "other"),
     ];
 
-    /// The kind that a command tag names.
+    /// Classifies a statement by its command tag.
     pub(crate) fn of(tag: &str) -> Kind {
         match tag.split(' ').next().unwrap_or_default() {
             "SELECT" | "FETCH" => Kind::Select,
@@ -49,7 +49,7 @@ impl Kind {
     }
 }
 
-/// Handles for the series of statements.
+/// Cached handles for the statement metrics.
 pub(crate) struct StatementMetrics {
     statements: [Counter; Kind::ALL.len()],
     seconds: [Histogram; Kind::ALL.len()],
@@ -67,24 +67,24 @@ impl StatementMetrics {
         }
     }
 
-    /// A statement has ended well.
+    /// Records a successful statement and its duration.
     pub(crate) fn statement(&self, kind: Kind, took: Duration) {
         self.statements[kind as usize].increment(1);
         self.seconds[kind as usize].record(took);
     }
 
-    /// Rows were sent.
+    /// Records result rows sent to a client.
     pub(crate) fn rows(&self, rows: u64) {
         self.rows.increment(rows);
     }
 
-    /// A statement, or a connection, has failed.
+    /// Records a failed statement or connection.
     pub(crate) fn error(&self, error: &Error) {
         counter!("atoll_errors_total", "sqlstate" => error.kind().sqlstate()).increment(1);
     }
 }
 
-/// Counts an HTTP request. `route`: its path without the values in it.
+/// Records an HTTP request. `route` is the path template.
 pub(crate) fn request(method: &'static str, route: String, status: u16, took: Duration) {
     let labels = [("service", Cow::Borrowed("atoll")), ("method", method.into()), ("route", route.into())];
     histogram!("http_request_duration_seconds", &labels).record(took);
@@ -92,7 +92,7 @@ pub(crate) fn request(method: &'static str, route: String, status: u16, took: Du
     counter!("http_requests_total", &[service, method, route, ("status", status.to_string().into())]).increment(1);
 }
 
-/// Something that is open, and counted, as long as this lives.
+/// Increments a gauge on creation and decrements it on drop.
 pub(crate) struct Open(Gauge);
 
 impl Open {
@@ -112,12 +112,12 @@ impl Drop for Open {
 const BUCKETS: [f64; 16] =
     [50e-6, 100e-6, 250e-6, 500e-6, 1e-3, 2.5e-3, 5e-3, 10e-3, 25e-3, 50e-3, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0];
 
-/// Has what is counted from now on collected for `/metrics`. A counter that somebody has found before counts nothing.
+/// Installs the recorder for `/metrics`. Metric handles created before this call record nothing.
 pub fn begin_counting() {
     install();
 }
 
-/// Installs the recorder of this process, once. `None`: another one had been installed before.
+/// Installs the process-wide recorder on the first call. Returns `None` if a different recorder is already installed.
 pub(crate) fn install() -> Option<PrometheusHandle> {
     static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
     HANDLE
@@ -125,7 +125,7 @@ pub(crate) fn install() -> Option<PrometheusHandle> {
             let handle = PrometheusBuilder::new()
                 .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &BUCKETS)
                 .and_then(PrometheusBuilder::install_recorder)
-                .inspect_err(|error| tracing::warn!(%error, "metrics are not collected"))
+                .inspect_err(|error| tracing::warn!(%error, "could not install the metrics recorder"))
                 .ok()?;
             describe();
             Some(handle)
@@ -134,14 +134,18 @@ pub(crate) fn install() -> Option<PrometheusHandle> {
 }
 
 fn describe() {
-    describe_counter!("atoll_statements_total", "Statements that ended well, by kind");
+    describe_counter!("atoll_statements_total", "Successful statements, by kind");
     describe_histogram!("atoll_statement_seconds", Unit::Seconds, "Time from a statement's arrival to its last row");
     describe_counter!("atoll_rows_sent_total", "Result rows sent to clients");
     describe_counter!("atoll_errors_total", "Errors reported to clients, by SQLSTATE");
-    describe_gauge!("atoll_connections", "Open connections, by entrance");
+    describe_gauge!("atoll_connections", "Open connections, by listener");
     describe_counter!("http_requests_total", "HTTP requests, by method, route and status");
-    describe_histogram!("http_request_duration_seconds", Unit::Seconds, "Time from a request's head to its answer's");
-    describe_counter!("database_writes_total", "Rows written at sites, each copy counted, by operation");
+    describe_histogram!(
+        "http_request_duration_seconds",
+        Unit::Seconds,
+        "Time from receiving the request headers to sending the response headers"
+    );
+    describe_counter!("database_writes_total", "Rows written at sites, counting each replica, by operation");
     describe_counter!("atoll_connections_refused_total", "Connections refused, by reason");
     describe_counter!("atoll_sql_bytes_received_total", Unit::Bytes, "Bytes received over the wire protocol");
     describe_counter!("atoll_sql_bytes_sent_total", Unit::Bytes, "Bytes sent over the wire protocol");

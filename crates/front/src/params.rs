@@ -1,15 +1,17 @@
-//! Parameters as clients send them, in text or binary, to values.
+//! Decodes parameter values from PostgreSQL's text and binary formats.
 //!
-//! Invariant: bytes come from outside: every length is checked, nothing panics, and a decoded value is of the type asked for.
+//! Invariant: the input is untrusted. Every length is checked, no input causes a panic, and a decoded value has the
+//! requested type.
 
 use crate::encode::{Format, PG_EPOCH_DAYS, PG_EPOCH_MICROS};
 use atoll_model::text::{self, Inet, Interval};
 use atoll_model::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
 
-/// Deepest nesting of arrays, as in PostgreSQL.
+/// Maximum number of array dimensions, as in PostgreSQL.
 const MAX_DIMENSIONS: usize = 6;
 
-/// The SQL type that a client's declared object id stands for. `None`: not declared, or unknown here, so inferred.
+/// Returns the SQL type for a parameter OID. Returns `None` if the OID is unspecified or unknown, in which case the
+/// type is inferred.
 pub(crate) fn declared_type(oid: u32) -> Option<SqlType> {
     match oid {
         0 => None,
@@ -23,24 +25,25 @@ pub(crate) fn declared_type(oid: u32) -> Option<SqlType> {
     }
 }
 
-/// Whether an object id declares a type that there is not here: only the text of its values can be read. An `xml` is text in binary form, too.
+/// Returns true if `oid` is a type that Atoll lacks, whose values can be read only in text format. `xml` is exempt,
+/// because its binary format is text.
 pub(crate) fn is_foreign(oid: u32) -> bool {
     !matches!(oid, 0 | 142 | 705) && declared_type(oid).is_none()
 }
 
-/// How a `numeric` without a declared scale is read.
+/// The scale used to decode a `numeric` that has no declared scale.
 #[derive(Clone, Copy)]
 enum Scale {
-    /// With the scale that such a column stores.
+    /// The scale that an unconstrained `numeric` column stores.
     Stored,
-    /// With all its digits.
+    /// The scale needed to preserve all digits.
     Exact,
 }
 
-/// Decodes a statement's parameter: see [`text::parse_parameter`].
+/// Decodes a statement parameter. See [`text::parse_parameter`].
 ///
 /// # Errors
-/// As [`decode`].
+/// See [`decode`].
 pub(crate) fn decode_parameter(ty: &SqlType, format: Format, bytes: Option<&[u8]>, zone: &Zone) -> Result<Value> {
     let Some(bytes) = bytes else { return Ok(Value::Null) };
     match format {
@@ -49,10 +52,10 @@ pub(crate) fn decode_parameter(ty: &SqlType, format: Format, bytes: Option<&[u8]
     }
 }
 
-/// Decodes a column's value for a session in this time zone. `None` is NULL.
+/// Decodes a column value, interpreting timestamps in `zone`. `None` is NULL.
 ///
 /// # Errors
-/// 22021, 22P02, 22P03 and what the type's text form gives.
+/// 22021, 22P02, 22P03, or another parse error of the type.
 pub(crate) fn decode(ty: &SqlType, format: Format, bytes: Option<&[u8]>, zone: &Zone) -> Result<Value> {
     let Some(bytes) = bytes else { return Ok(Value::Null) };
     match format {
@@ -61,10 +64,10 @@ pub(crate) fn decode(ty: &SqlType, format: Format, bytes: Option<&[u8]>, zone: &
     }
 }
 
-/// Text of a client, which must be UTF-8.
+/// Validates client text as UTF-8.
 ///
 /// # Errors
-/// 22021, naming the first bad byte.
+/// 22021, with the first invalid byte.
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).map_err(|e| {
         let bad = bytes.get(e.valid_up_to()).copied().unwrap_or_default();
@@ -80,7 +83,8 @@ fn fixed<const N: usize>(ty: &SqlType, bytes: &[u8]) -> Result<[u8; N]> {
     bytes.try_into().map_err(|_| bad(ty))
 }
 
-/// An integer of whichever width: drivers send `oid` as four bytes and infer narrower types than the statement's.
+/// Decodes an integer of any width. Drivers send `oid` as four bytes, and may infer a narrower type than the
+/// statement's.
 fn integer(ty: &SqlType, bytes: &[u8]) -> Result<i64> {
     Ok(match bytes.len() {
         2 => i64::from(i16::from_be_bytes(fixed(ty, bytes)?)),
@@ -109,7 +113,7 @@ fn binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
         SqlType::Bytea => Value::Bytea(bytes.to_vec()),
         SqlType::Date => {
             let days = i32::from_be_bytes(fixed(ty, bytes)?);
-            // The two extremes are PostgreSQL's infinities, and beyond what it takes for a date.
+            // The range check also rejects the two extreme values, which are PostgreSQL's infinities.
             let days = days.checked_add(PG_EPOCH_DAYS).filter(|days| text::DATES.contains(&i64::from(*days)));
             Value::Date(days.ok_or_else(datetime)?)
         }
@@ -148,7 +152,7 @@ fn binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
     })
 }
 
-/// Reads fields off the front of a binary value.
+/// A cursor over the fields of a binary value.
 struct Fields<'a> {
     ty: &'a SqlType,
     rest: &'a [u8],
@@ -168,7 +172,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Base-10000 digits to the scale of the type.
+/// Decodes a binary `numeric` from base-10000 digits to the scale of the type.
 fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -> Result<(i128, i8)> {
     let mut fields = Fields { ty, rest: bytes };
     let digits = usize::try_from(fields.i16()?).map_err(|_| bad(ty))?;
@@ -186,7 +190,7 @@ fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -
     if fields.rest.len() != digits * 2 {
         return Err(bad(ty));
     }
-    // Written out as `d…d e x` and read by the one parser that rounds and checks limits.
+    // Format as a decimal literal, so that rounding and limit checks are shared with the text parser.
     let mut literal = String::with_capacity(digits * 4 + 12);
     if sign != 0 {
         literal.push('-');
@@ -222,7 +226,7 @@ fn array(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
 
 fn elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>, scale: Scale) -> Result<Value> {
     let (SqlType::Array(item), Some((&len, inner))) = (ty, shape.split_first()) else { return Err(bad(ty)) };
-    // Each element takes four bytes at least, except in an empty inner dimension.
+    // Each element takes at least four bytes. An empty inner dimension would evade that bound, so it is rejected.
     if inner.is_empty() && len > fields.rest.len() / 4 || inner.contains(&0) {
         return Err(bad(ty));
     }
@@ -287,7 +291,7 @@ mod tests {
             write_text(&ty, Cell::from(&value), &Zone::UTC, &mut text);
             prop_assert_eq!(decode(&ty, Format::Binary, Some(&binary), &Zone::UTC).ok(), Some(value.clone()));
             prop_assert_eq!(decode(&ty, Format::Text, Some(&text), &Zone::UTC).ok(), Some(value.clone()));
-            // And as elements of an array, with a NULL.
+            // Also round-trip the value in an array that contains a NULL.
             let array_type = SqlType::Array(Box::new(ty));
             let array = Value::Array(vec![value.clone(), Value::Null, value]);
             let mut binary = Vec::new();
@@ -320,7 +324,7 @@ mod tests {
         assert!(![0, 142, 705, 3802, 1028].into_iter().any(is_foreign));
     }
 
-    /// What PostgreSQL 15's `numeric_send` gave.
+    /// The expected bytes come from PostgreSQL 15's `numeric_send`.
     #[test]
     fn numeric_digits() {
         for (literal, want) in [
@@ -331,7 +335,7 @@ mod tests {
         ] {
             let want = want.replace(' ', "");
             let scale = literal.split_once('.').map_or(0, |(_, f)| f.len() as i8);
-            let (v, s) = text::parse_numeric(literal, Some((38, scale))).expect("a number");
+            let (v, s) = text::parse_numeric(literal, Some((38, scale))).expect("valid numeric literal");
             let mut out = Vec::new();
             write_binary(&SqlType::Numeric(Some((38, scale))), Cell::Numeric(v, s), &mut out).expect("encodes");
             let hex: String = out.iter().map(|b| format!("{b:02x}")).collect();

@@ -1,8 +1,8 @@
 //! [`macro@dyn_async`]: async methods in traits that are used as trait objects.
 //!
-//! The `async-trait` crate does the same, but gives each method `where` clauses about lifetimes. Under such clauses
-//! rustc does not cache its proofs that a type is `Send`, so it repeats them for every method, over all types that the
-//! method's future holds. That took most of the time of compiling Atoll's own crates.
+//! The `async-trait` crate does the same but adds lifetime `where` clauses to each method. With such clauses rustc does
+//! not cache its `Send` proofs and repeats them for every method, over all types that the method's future holds. That
+//! would dominate the compile time of Atoll's own crates.
 //!
 //! Invariant: the generated signatures have no `where` clause.
 
@@ -76,7 +76,7 @@ fn box_method(signature: &mut Signature, body: Option<&mut Block>) {
     });
 }
 
-/// Statements that move a whole argument into the future, even if the body uses only a part of it or none.
+/// Returns statements that move a whole argument into the future, even if the body uses only part of it or none.
 fn capture((position, input): (usize, &mut FnArg)) -> Vec<Stmt> {
     match input {
         FnArg::Receiver(receiver) => {
@@ -136,6 +136,6 @@ impl VisitMut for ElidedLifetimes {
         }
     }
 
-    // So does `Fn(&T)`.
+    // `Fn(&T)` also declares its own lifetimes.
     fn visit_parenthesized_generic_arguments_mut(&mut self, _: &mut syn::ParenthesizedGenericArguments) {}
 }

@@ -1,7 +1,8 @@
-//! Horizontal fragmentation: which fragment a row belongs to, and which fragments a predicate can meet (reduction).
+//! Horizontal fragmentation: maps rows to fragments and finds the fragments that a predicate can match (reduction).
 //!
-//! Invariants (Özsu & Valduriez, section 2.1.1): fragments are complete (a row without a fragment is refused) and disjoint (bounds
-//! never overlap). Reduction may keep a fragment too many, never one too few.
+//! Invariants (Özsu & Valduriez, section 2.1.1): fragments are complete (a row that belongs to no fragment is rejected)
+//! and disjoint (bounds never overlap). Reduction is conservative: it may keep an unnecessary fragment but never drops
+//! a necessary one.
 
 mod fragments;
 
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::ops::Bound;
 
-/// How a table's rows are split. A closed set.
+/// The fragmentation scheme of a table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fragmentation {
     /// One fragment holds all rows.
@@ -23,8 +24,8 @@ pub enum Fragmentation {
     Range(Vec<ColumnId>),
     /// By a hash of columns.
     Hash(Vec<ColumnId>),
-    /// As the parent's row with the same value is (derived horizontal fragmentation). Fragment i of the child belongs to the
-    /// parent's fragment named in its bounds.
+    /// Derived horizontal fragmentation: each row follows the parent row with the same value. Fragment `i` of the child
+    /// corresponds to fragment `i` of the parent.
     Derived {
         /// The parent.
         parent: RelationId,
@@ -32,50 +33,50 @@ pub enum Fragmentation {
         column: ColumnId,
         /// The parent's column.
         parent_column: ColumnId,
-        /// The parent is itself fragmented by `parent_column` alone, so the fragment follows from the value; otherwise the
-        /// parent's row has to be looked up (and must exist).
+        /// True if the parent is fragmented by `parent_column` alone, so the value determines the fragment. Otherwise
+        /// the parent row must exist and be looked up.
         direct: bool,
     },
 }
 
-/// Which rows belong to a fragment.
+/// The set of rows that belong to a fragment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum FragmentBounds {
     /// All rows (the only fragment).
     All,
-    /// These values; NULL may be one.
+    /// Rows with one of these values, which may include NULL.
     List(Vec<Value>),
-    /// From (inclusive) to (exclusive).
+    /// Rows between `from` (inclusive) and `to` (exclusive).
     Range {
         /// Lower bound, one for each column.
         from: Vec<RangeBound>,
         /// Upper bound.
         to: Vec<RangeBound>,
     },
-    /// Rows whose hash leaves this remainder.
+    /// Rows whose hash modulo `modulus` equals `remainder`.
     Hash {
         /// The divisor.
         modulus: u32,
         /// The remainder.
         remainder: u32,
     },
-    /// The rows of this parent's fragment.
+    /// Rows whose parent row is in this fragment of the parent.
     Derived(FragmentId),
-    /// What no other fragment takes.
+    /// Rows that belong to no other fragment.
     Default,
-    /// A part of the rows of one *salted* key, which the fragment within whose bounds that key is does not have.
+    /// A subset of the rows of one *salted* key. The fragment whose bounds contain the key stores none of its rows.
     Bucket {
         /// The values of the fragmentation key.
         key: Vec<Value>,
-        /// How many parts there are.
+        /// The number of buckets for the key.
         buckets: u32,
-        /// The remainder, by `buckets`, of the hash of its rows' values of [`Table::key`].
+        /// The bucket number: the hash of a row's [`Table::key`] values modulo `buckets`.
         bucket: u32,
     },
 }
 
 impl FragmentBounds {
-    /// The key of a bucket.
+    /// Returns the salted key if these are the bounds of a bucket.
     pub fn salted_key(&self) -> Option<&[Value]> {
         match self {
             FragmentBounds::Bucket { key, .. } => Some(key),
@@ -84,7 +85,7 @@ impl FragmentBounds {
     }
 }
 
-/// One column's part of a range's bound.
+/// One column's component of a range bound.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RangeBound {
     /// MINVALUE
@@ -95,28 +96,28 @@ pub enum RangeBound {
     Max,
 }
 
-/// Where a row belongs.
+/// The result of mapping a row to a fragment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// Position in [`Table::fragments`].
     Fragment(usize),
-    /// Where the parent's row is; the caller looks it up.
+    /// The row belongs with its parent row, which the caller must look up.
     WithParent,
-    /// No fragment takes it: 23514.
+    /// No fragment accepts the row (SQLSTATE 23514).
     Nowhere,
 }
 
-/// What is known of a column's value in the rows that a predicate keeps.
+/// The values that a column can have in rows that satisfy a predicate.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Domain {
-    /// One of these; `Null` stands for IS NULL.
+    /// One of these values. `Null` stands for IS NULL.
     Values(Vec<Value>),
-    /// Between these; never NULL.
+    /// A non-NULL value within these bounds.
     Range(Bound<Value>, Bound<Value>),
 }
 
 impl Table {
-    /// The fragment of a row.
+    /// Determines the fragment of a row.
     pub fn place(&self, row: &[Value]) -> Place {
         match &self.fragmentation {
             Fragmentation::None => Place::Fragment(0),
@@ -128,7 +129,7 @@ impl Table {
         }
     }
 
-    /// Positions of the columns that fragmentation looks at.
+    /// Returns the positions of the fragmentation key columns.
     pub fn fragmentation_positions(&self) -> Vec<usize> {
         match &self.fragmentation {
             Fragmentation::None => vec![],
@@ -139,7 +140,8 @@ impl Table {
         }
     }
 
-    /// Positions of the columns that a row's fragment follows from: those that fragmentation looks at, and where a key is salted, the table's key.
+    /// Returns the positions of the columns that determine a row's fragment: the fragmentation key, followed by the
+    /// table's key if any key is salted.
     pub fn placing_positions(&self) -> Vec<usize> {
         let mut positions = self.fragmentation_positions();
         if self.fragments.are_salted() {
@@ -148,14 +150,15 @@ impl Table {
         positions
     }
 
-    /// The fragment for the values at [`Table::placing_positions`]; `None`: nowhere, or only the parent's row tells.
+    /// Returns the fragment for the values at [`Table::placing_positions`], or `None` if no fragment accepts them or
+    /// the parent row decides.
     pub fn place_key(&self, values: &[&Value]) -> Option<usize> {
         let width = if self.fragments.are_salted() { self.fragmentation_positions().len() } else { values.len() };
         let (key, row_key) = values.split_at_checked(width)?;
         self.fragments.find(key, row_key)
     }
 
-    /// The fragments (ascending positions) that can hold rows for which all of these domains hold.
+    /// Returns the positions, in ascending order, of the fragments that can contain rows within all of `domains`.
     pub fn reduce(&self, domains: &[(ColumnId, Domain)]) -> Vec<usize> {
         let all = 0..self.fragments.len();
         let domain = |c: ColumnId| domains.iter().filter(move |(d, _)| *d == c).map(|(_, d)| d);
@@ -164,7 +167,7 @@ impl Table {
             Fragmentation::List(c) | Fragmentation::Derived { column: c, .. } => std::slice::from_ref(c),
             Fragmentation::Range(cs) | Fragmentation::Hash(cs) => cs,
         };
-        // Values for every column: compute the exact fragments, as long as the combinations are few.
+        // If every column has a list of values and there are few combinations, compute the exact fragments.
         const MAX_COMBINATIONS: usize = 4096;
         let mut keys: Option<Vec<Vec<&Value>>> = Some(vec![vec![]]);
         for c in columns {
@@ -197,7 +200,7 @@ impl Table {
             kept.dedup();
             return kept;
         }
-        // Otherwise only the first column of a list or range narrows.
+        // Otherwise, prune list and range fragments by the first column only.
         let Some(first) = columns.first() else { return all.collect() };
         all.filter(|at| {
             domain(*first).all(|d| match (&self.fragments[*at].bounds, d) {
@@ -218,7 +221,7 @@ impl Table {
 }
 
 impl Domain {
-    /// Whether a value can be in it.
+    /// Returns true if the domain may contain `value`.
     pub fn contains(&self, value: &Value) -> bool {
         match self {
             Domain::Values(vs) => vs.iter().any(|v| v.matches(value)),
@@ -239,7 +242,7 @@ impl Domain {
     }
 }
 
-/// Compares a key with a range's bound, column by column; a key that is a prefix of the bound's value equals it.
+/// Compares a key with a range bound, column by column. A key that is a prefix of the bound compares equal.
 fn compare_bound(key: &[&Value], bound: &[RangeBound]) -> Ordering {
     for (k, b) in key.iter().zip(bound) {
         let order = match b {
@@ -254,7 +257,7 @@ fn compare_bound(key: &[&Value], bound: &[RangeBound]) -> Ordering {
     Ordering::Equal
 }
 
-/// The order of two bounds of ranges.
+/// Compares two range bounds.
 pub fn compare_bounds(a: &[RangeBound], b: &[RangeBound]) -> Ordering {
     for (a, b) in a.iter().zip(b) {
         let order = match (a, b) {
@@ -270,7 +273,7 @@ pub fn compare_bounds(a: &[RangeBound], b: &[RangeBound]) -> Ordering {
     Ordering::Equal
 }
 
-/// Whether the first column of a range fragment can hold a value between `lo` and `hi`.
+/// Returns true if the first column of a range fragment can hold a value between `lo` and `hi`.
 fn overlaps(from: &[RangeBound], to: &[RangeBound], lo: &Bound<Value>, hi: &Bound<Value>, columns: usize) -> bool {
     let starts_before_end = match (from.first(), hi) {
         (Some(RangeBound::Value(f)), Bound::Included(h)) => f.compare(h).is_none_or(Ordering::is_le),
@@ -278,7 +281,7 @@ fn overlaps(from: &[RangeBound], to: &[RangeBound], lo: &Bound<Value>, hi: &Boun
         (Some(RangeBound::Max), _) => false,
         _ => true,
     };
-    // With one column the upper bound is exclusive; with several, its first column may be reached.
+    // With one column the upper bound is exclusive. With several, the first column can equal its bound.
     let ends_after_start = match (to.first(), lo) {
         (Some(RangeBound::Value(t)), Bound::Included(l) | Bound::Excluded(l)) => {
             t.compare(l).is_none_or(|o| if columns == 1 { o.is_gt() } else { o.is_ge() })
@@ -289,8 +292,11 @@ fn overlaps(from: &[RangeBound], to: &[RangeBound], lo: &Bound<Value>, hi: &Boun
     starts_before_end && ends_after_start
 }
 
-/// The hash that places rows: FNV-1a over a canonical form, finished with MurmurHash3's 64-bit finaliser. It is part of the
-/// format on disk: values that SQL calls equal hash alike (integers of all widths, numerics of all scales, both zeros).
+/// Computes the hash that maps rows to fragments: FNV-1a over a canonical encoding, followed by MurmurHash3's 64-bit
+/// finalizer.
+///
+/// The function is part of the on-disk format. Values that are equal in SQL have equal hashes, including integers of
+/// different widths, numerics of different scales, and positive and negative zero.
 pub fn hash_values(values: &[&Value]) -> u64 {
     let mut h: u64 = 0xcbf2_9ce4_8422_2325;
     let mut feed = |bytes: &[u8]| {

@@ -1,5 +1,5 @@
-//! Identifiers. Each is a newtype over an integer that the catalog hands out once and never again,
-//! so an id found on disk or on the wire can only mean the object that it was made for.
+//! Identifiers. Each is a newtype over an integer that the catalog never reuses, so an ID found on disk or on the wire
+//! can only refer to the object that it was assigned to.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -19,43 +19,45 @@ macro_rules! id {
 }
 
 id!(
-    /// A site: a place where rows live.
+    /// Identifies a site.
     SiteId(u32)
 );
 id!(
-    /// A table, view or sequence ("relation"): they share one number space, as PostgreSQL's `pg_class.oid` does.
+    /// Identifies a table, view or sequence. These share one ID space, like PostgreSQL's `pg_class.oid`.
     RelationId(u32)
 );
 id!(
-    /// One fragment of one table. Never reused, so dropping a fragment needs no coordination with readers of its key range.
+    /// Identifies a fragment. Never reused, so dropping a fragment needs no coordination with readers of its key range.
     FragmentId(u32)
 );
 id!(
-    /// An index of a table, unique within the table; 0 is the primary order of the rows themselves.
+    /// Identifies an index within its table. 0 is the primary index, which stores the rows.
     IndexId(u16)
 );
 id!(
-    /// A column's number within its table, unique for the life of the table and never reused after `DROP COLUMN`.
+    /// Identifies a column within its table. Never reused, even after `DROP COLUMN`.
     ColumnId(u16)
 );
 id!(
-    /// The version of a catalog; every applied command adds one.
+    /// The version of a catalog. Each applied command increments it.
     CatalogVersion(u64)
 );
 id!(
-    /// A commit or snapshot timestamp. Unit: microseconds since 1970 where the clock allows it, but only the order has meaning.
+    /// A commit or snapshot timestamp. Approximates microseconds since the Unix epoch, but only the order is
+    /// meaningful.
     Timestamp(u64)
 );
 id!(
-    /// What commits as one: all embedded sites of a process, or one database of another engine. The same over restarts, because
-    /// decision records and prepared transactions are found again by it.
+    /// Identifies a commit participant: all embedded sites of a process, or one external database. Stable across
+    /// restarts, because recovery uses it to find decision records and prepared transactions.
     ParticipantId(u32)
 );
 id!(
-    /// An Atoll process with its data directory.
+    /// Identifies a node: an Atoll process and its data directory.
     NodeId(u16)
 );
 id!(
-    /// Tells the transactions of different clusters apart at a server that both use. Drawn at random when a cluster is made.
+    /// Distinguishes the transactions of clusters that share an external database. Generated at random when a cluster
+    /// is created.
     ClusterId(u64)
 );

@@ -1,7 +1,7 @@
-//! Atoll's nouns: ids, types, values, rows, the catalog as data, fragmentation, error codes.
+//! Atoll's data model: IDs, types, values, rows, the catalog, fragmentation and error codes.
 //!
-//! Invariant: nothing here does I/O, reads a clock or spawns; every type is plain data that a test can build by hand.
-//! The vocabulary is that of Özsu & Valduriez, *Principles of Distributed Database Systems*.
+//! Invariant: this crate performs no I/O, reads no clock and spawns no tasks. Every type is plain data that a test can
+//! construct directly. Terminology follows Özsu & Valduriez, *Principles of Distributed Database Systems*.
 
 mod catalog;
 mod error;

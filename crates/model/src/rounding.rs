@@ -1,7 +1,8 @@
-//! Rounding of times and timestamps to the digits of a second that their type declares.
+//! Rounds times and timestamps to the fractional-second precision of their type.
 //!
-//! Invariant: ties go away from zero, as in PostgreSQL, whose zero of timestamps is 2000-01-01 (`AdjustTimestampForTypmod`,
-//! `AdjustTimeForTypmod`): half a second before an earlier second is that second. What is rounded once stays as it is.
+//! Invariant: ties round away from zero, as in PostgreSQL's `AdjustTimestampForTypmod` and `AdjustTimeForTypmod`.
+//! PostgreSQL's timestamp epoch is 2000-01-01, so ties before that date round to the earlier time. Rounding is
+//! idempotent.
 
 use crate::types::MAX_SECOND_DIGITS;
 use crate::{Error, ErrorKind, Result, SqlType, Value};
@@ -9,10 +10,10 @@ use crate::{Error, ErrorKind, Result, SqlType, Value};
 /// 2000-01-01 in microseconds since 1970-01-01.
 const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
 
-/// A timestamp (microseconds since 1970) in so many digits of a second.
+/// Rounds a timestamp (microseconds since the Unix epoch) to `digits` fractional digits.
 ///
 /// # Errors
-/// `DatetimeOverflow` when the last moment that can be counted would be rounded up.
+/// `DatetimeOverflow` if rounding up exceeds the maximum timestamp.
 pub fn round_timestamp(micros: i64, digits: Option<u8>) -> Result<i64> {
     let Some(unit) = unit(digits) else { return Ok(micros) };
     let from_epoch = i128::from(micros) - i128::from(POSTGRES_EPOCH);
@@ -20,14 +21,14 @@ pub fn round_timestamp(micros: i64, digits: Option<u8>) -> Result<i64> {
         .map_err(|_| Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range"))
 }
 
-/// A time of day (microseconds since midnight) in so many digits of a second: at most 24:00:00.
+/// Rounds a time of day (microseconds since midnight) to `digits` fractional digits. The result is at most 24:00:00.
 pub fn round_time(micros: i64, digits: Option<u8>) -> i64 {
     let Some(unit) = unit(digits) else { return micros };
-    // A time is at most a day: its double fits.
+    // A time is at most one day, so the conversion cannot overflow.
     nearest(micros.into(), unit.into()).try_into().unwrap_or(micros)
 }
 
-/// A value of a time or timestamp type, or of an array of them, in the type's digits; other values as they are.
+/// Rounds a time or timestamp, or an array of them, to the precision of `ty`. Other values are returned unchanged.
 ///
 /// # Errors
 /// As [`round_timestamp`].
@@ -43,12 +44,12 @@ pub fn round_seconds(ty: &SqlType, value: Value) -> Result<Value> {
     })
 }
 
-/// Microseconds in the last of the digits; `None`: nothing is to be rounded.
+/// Returns the rounding unit in microseconds, or `None` if no rounding is needed.
 fn unit(digits: Option<u8>) -> Option<i64> {
     digits.filter(|d| *d < MAX_SECOND_DIGITS).map(|d| 10i64.pow(u32::from(MAX_SECOND_DIGITS - d)))
 }
 
-/// The multiple of the unit that is nearest, of two the one further from zero.
+/// Rounds to the nearest multiple of `unit`, with ties away from zero.
 fn nearest(micros: i128, unit: i128) -> i128 {
     (micros + micros.signum() * (unit / 2)) / unit * unit
 }
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
     use crate::text;
 
-    /// Expectations are PostgreSQL 15's answers.
+    /// The expected values come from PostgreSQL 15.
     #[test]
     fn timestamps_round_as_in_postgresql() -> Result<()> {
         for (text, digits, want) in [
@@ -66,7 +67,7 @@ mod tests {
             ("2024-01-01 00:00:00.499999", 0, "2024-01-01 00:00:00"),
             ("2024-12-31 23:59:59.9995", 3, "2025-01-01 00:00:00"),
             ("2024-01-01 00:00:00.12345", 4, "2024-01-01 00:00:00.1235"),
-            // Before 2000 ties go back in time.
+            // Before 2000, ties round to the earlier time.
             ("1999-12-31 23:59:59.5", 0, "1999-12-31 23:59:59"),
             ("1999-12-31 23:59:59.500001", 0, "2000-01-01 00:00:00"),
             ("1985-06-07 08:09:10.25", 1, "1985-06-07 08:09:10.2"),

@@ -4,7 +4,7 @@
 
 use crate::{Error, ErrorKind, Result, Value};
 
-/// Largest value that a function may return, and most text in one array literal or one set of parameters.
+/// The maximum size of a function result, and of the total text in one array literal or one set of parameters.
 pub const MAX_VALUE_BYTES: usize = 256 << 20;
 
 /// Checks the size of a value that is about to be built.
@@ -19,14 +19,15 @@ pub fn check_value_size(bytes: usize) -> Result<()> {
         .detail(format!("A value may have at most {MAX_VALUE_BYTES} bytes.")))
 }
 
-/// Adds up the text in values that are decoded from one message. A `jsonb` can be 140 times as long as its input.
+/// Tracks the total size of the text values decoded from one message. A `jsonb` value can be 140 times as long as its
+/// input.
 #[derive(Debug, Default)]
 pub struct TextBudget {
     used: usize,
 }
 
 impl TextBudget {
-    /// Counts a value and returns it.
+    /// Adds the size of `value` to the total and returns the value.
     ///
     /// # Errors
     /// 54000 when the total exceeds [`MAX_VALUE_BYTES`].

@@ -1,8 +1,10 @@
-//! SQL types, and how each is carried in Arrow and named in PostgreSQL.
+//! SQL types, their Arrow representations and their PostgreSQL names.
 //!
-//! Invariant: [`SqlType::arrow`] is injective together with the field metadata [`TYPE_METADATA_KEY`], so a result column's
-//! SQL type can always be recovered from its Arrow field. `uuid`, `inet`, `json` and `jsonb` are carried as canonical text, whose
-//! byte order and equality are those of the type (for uuid) or are not defined by PostgreSQL either (json).
+//! Invariant: [`SqlType::arrow`] combined with the field metadata [`TYPE_METADATA_KEY`] is injective, so the SQL type
+//! of a result column can always be recovered from its Arrow field.
+//!
+//! `uuid`, `inet`, `json` and `jsonb` are represented as canonical text. For `uuid`, the byte order and equality of the
+//! text match those of the type. For `json`, PostgreSQL defines neither.
 
 mod stored;
 
@@ -11,18 +13,18 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// Key of the Arrow field metadata that holds a [`SqlType`]'s SQL name where Arrow's type alone does not tell it.
+/// The Arrow field metadata key that holds the name of a [`SqlType`] when the Arrow type alone is ambiguous.
 pub const TYPE_METADATA_KEY: &str = "atoll.type";
 
-/// Most digits of a second that a time or timestamp has.
+/// The maximum fractional-second precision of a time or timestamp.
 pub const MAX_SECOND_DIGITS: u8 = 6;
 
-/// Digits after the point of a `numeric` that was declared without precision.
+/// The scale of a `numeric` that is declared without a precision.
 pub const UNCONSTRAINED_SCALE: i8 = 10;
 
 /// The SQL type of a column, parameter or result.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
-#[serde(remote = "Self")] // The form that is stored is `stored`'s.
+#[serde(remote = "Self")] // The `stored` module implements the serialized form.
 pub enum SqlType {
     /// `boolean`
     Bool,
@@ -36,40 +38,41 @@ pub enum SqlType {
     Float4,
     /// `double precision`
     Float8,
-    /// `numeric(precision, scale)`; `None`: without limits, carried with 38 digits of which [`UNCONSTRAINED_SCALE`] are fractional.
+    /// `numeric(precision, scale)`. `None` means unconstrained, which is represented with precision 38 and scale
+    /// [`UNCONSTRAINED_SCALE`].
     Numeric(Option<(u8, i8)>),
     /// `text`
     Text,
     /// `varchar(n)`, n in characters.
     Varchar(Option<u32>),
-    /// `char(n)`, n in characters; carried without the padding, which PostgreSQL ignores in comparisons.
+    /// `char(n)`, n in characters. Stored without padding, which PostgreSQL ignores in comparisons.
     Char(u32),
     /// `bytea`
     Bytea,
     /// `date`: days since 1970-01-01.
     Date,
-    /// `time(p)`: microseconds since midnight, in p digits of a second; `None`: without a limit, so 6.
+    /// `time(p)`: microseconds since midnight, rounded to p fractional digits. `None` means the maximum of 6.
     Time(Option<u8>),
-    /// `timestamp(p)`: microseconds since 1970-01-01 00:00, in p digits of a second.
+    /// `timestamp(p)`: microseconds since 1970-01-01 00:00, rounded to p fractional digits.
     Timestamp(Option<u8>),
-    /// `timestamptz(p)`: microseconds since 1970-01-01 00:00 UTC, in p digits of a second.
+    /// `timestamptz(p)`: microseconds since 1970-01-01 00:00 UTC, rounded to p fractional digits.
     TimestampTz(Option<u8>),
-    /// `interval`: months, days, nanoseconds; among rows its text.
+    /// `interval`: months, days and nanoseconds in Arrow, and text in rows.
     Interval,
     /// `uuid`: canonical lower-case text.
     Uuid,
-    /// `json`: text as given.
+    /// `json`: verbatim text.
     Json,
     /// `jsonb`: normalised text.
     Jsonb,
     /// `inet`: canonical text.
     Inet,
-    /// An array of one of the others.
+    /// An array with the given element type.
     Array(Box<SqlType>),
 }
 
 impl SqlType {
-    /// Whether its values are [`Value::Text`](crate::Value::Text).
+    /// Returns true if values of this type are represented as [`Value::Text`](crate::Value::Text).
     pub fn has_text_values(&self) -> bool {
         matches!(
             self,
@@ -84,7 +87,7 @@ impl SqlType {
         )
     }
 
-    /// The Arrow type that carries it.
+    /// Returns the Arrow type that represents this type.
     pub fn arrow(&self) -> DataType {
         match self {
             SqlType::Bool => DataType::Boolean,
@@ -112,7 +115,7 @@ impl SqlType {
         }
     }
 
-    /// An Arrow field for a column of this type, with the metadata from which [`SqlType::of_field`] recovers it.
+    /// Returns an Arrow field of this type, with the metadata that [`SqlType::of_field`] needs to recover it.
     pub fn field(&self, name: &str, nullable: bool) -> Field {
         let field = Field::new(name, self.arrow(), nullable);
         match self {
@@ -131,7 +134,7 @@ impl SqlType {
         }
     }
 
-    /// The SQL type of an Arrow field (a result column of a query). `None`: Arrow types that no SQL type is carried in.
+    /// Returns the SQL type of an Arrow field, or `None` if its Arrow type has no SQL equivalent.
     pub fn of_field(field: &Field) -> Option<SqlType> {
         if let Some(ty) = field.metadata().get(TYPE_METADATA_KEY).and_then(|n| SqlType::parse(n))
             && ty.arrow() == *field.data_type()
@@ -141,7 +144,7 @@ impl SqlType {
         Self::of_arrow(field.data_type())
     }
 
-    /// The SQL type that an Arrow type stands for when nothing more is known.
+    /// Returns the default SQL type for an Arrow type without metadata.
     pub fn of_arrow(ty: &DataType) -> Option<SqlType> {
         Some(match ty {
             DataType::Boolean => SqlType::Bool,
@@ -150,7 +153,7 @@ impl SqlType {
             DataType::Int64 | DataType::UInt32 | DataType::UInt64 => SqlType::Int8,
             DataType::Float16 | DataType::Float32 => SqlType::Float4,
             DataType::Float64 => SqlType::Float8,
-            // More digits than there are in any value that fits.
+            // No representable value has more than 38 digits.
             DataType::Decimal128(p, s) | DataType::Decimal256(p, s) => {
                 SqlType::Numeric(Some(((*p).min(38), (*s).min(38))))
             }
@@ -171,7 +174,7 @@ impl SqlType {
         })
     }
 
-    /// The digits of a second that a time or timestamp declares.
+    /// Returns the declared fractional-second precision of a time or timestamp type.
     pub fn second_digits(&self) -> Option<u8> {
         match self {
             SqlType::Time(digits) | SqlType::Timestamp(digits) | SqlType::TimestampTz(digits) => *digits,
@@ -179,8 +182,8 @@ impl SqlType {
         }
     }
 
-    /// The type without declared digits of a second, as literals and parameters beside a value of the type have it:
-    /// what a value is compared with must not be rounded.
+    /// Returns this type without its fractional-second precision. Literals and parameters that are compared with a
+    /// value use this type so that they are not rounded.
     pub fn without_second_digits(&self) -> SqlType {
         match self {
             SqlType::Time(_) => SqlType::Time(None),
@@ -191,7 +194,8 @@ impl SqlType {
         }
     }
 
-    /// The type of a parameter that is compared with a value of this one: without any limit, for what is looked for is neither rounded nor cut.
+    /// Returns the type of a parameter that is compared with a value of this type. It has no modifiers, so the search
+    /// value is neither rounded nor truncated.
     pub fn of_parameter(&self) -> SqlType {
         match self {
             SqlType::Numeric(_) => SqlType::Numeric(None),
@@ -201,7 +205,7 @@ impl SqlType {
         }
     }
 
-    /// Whether both types have the same values: `timestamp(6)` has those of `timestamp`.
+    /// Returns true if both types have the same set of values, as `timestamp(6)` and `timestamp` do.
     pub fn has_values_of(&self, other: &SqlType) -> bool {
         let digits = |ty: &SqlType| ty.second_digits().unwrap_or(MAX_SECOND_DIGITS);
         match (self, other) {
@@ -210,7 +214,7 @@ impl SqlType {
         }
     }
 
-    /// PostgreSQL's object id of the type.
+    /// Returns the type's PostgreSQL OID.
     pub fn pg_oid(&self) -> u32 {
         match self {
             SqlType::Bool => 16,
@@ -258,7 +262,7 @@ impl SqlType {
         }
     }
 
-    /// The type with this PostgreSQL object id (of a parameter that a client declares).
+    /// Returns the type with this PostgreSQL OID, as declared by a client for a parameter.
     pub fn from_pg_oid(oid: u32) -> Option<SqlType> {
         const SCALARS: [SqlType; 20] = [
             SqlType::Bool,
@@ -282,7 +286,7 @@ impl SqlType {
             SqlType::Jsonb,
             SqlType::Inet,
         ];
-        // 705 "unknown", 19 "name" and 2205 "regclass" arrive from drivers and are text to us.
+        // Drivers send 705 (`unknown`), 19 (`name`) and 2205 (`regclass`), which are treated as text.
         if matches!(oid, 705 | 19 | 2205) {
             return Some(SqlType::Text);
         }
@@ -293,13 +297,13 @@ impl SqlType {
             .or_else(|| SCALARS.iter().map(|t| SqlType::Array(Box::new(t.clone()))).find(|t| t.pg_oid() == oid))
     }
 
-    /// Reads a type's SQL name as [`fmt::Display`] prints it (also the common aliases).
+    /// Parses a type name in the form that [`fmt::Display`] prints, or a common alias.
     pub fn parse(name: &str) -> Option<SqlType> {
         let name = name.trim().to_ascii_lowercase();
         if let Some(item) = name.strip_suffix("[]") {
             return Some(SqlType::Array(Box::new(Self::parse(item)?)));
         }
-        // What follows the modifiers belongs to the name: `timestamp(3) with time zone`.
+        // Text after the modifiers is part of the name, as in `timestamp(3) with time zone`.
         let (base, args) = match name.split_once('(') {
             Some((base, rest)) => {
                 let (args, suffix) = rest.split_once(')')?;

@@ -1,6 +1,7 @@
-//! One SQL value, and a row of them.
+//! SQL values and rows.
 //!
-//! Invariant: a row holds one value per *live* column of its table, in column order, each `Null` or of the column's type.
+//! Invariant: a row holds one value per *live* column of its table, in column order. Each value is `Null` or has the
+//! column's type.
 
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -10,7 +11,8 @@ mod stored;
 /// A row: one value per live column of the table, in column order.
 pub type Row = Vec<Value>;
 
-/// One SQL value. Which [`crate::SqlType`] it is of is known from where it stands: text, varchar, uuid and json are all `Text`.
+/// An SQL value. Its [`crate::SqlType`] comes from the context: for example, `text`, `varchar`, `uuid` and `json` are
+/// all `Text`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Value {
     /// NULL of any type.
@@ -27,7 +29,7 @@ pub enum Value {
     Float4(#[serde(with = "stored")] f32),
     /// `double precision`
     Float8(#[serde(with = "stored")] f64),
-    /// `numeric`: unscaled number and digits after the point (that of the column).
+    /// `numeric`: the unscaled value and the scale of the column.
     Numeric(i128, i8),
     /// `text`, `varchar`, `char`, `uuid` (canonical), `json`, `jsonb` (normalised)
     Text(String),
@@ -46,12 +48,12 @@ pub enum Value {
 }
 
 impl Value {
-    /// Whether it is NULL.
+    /// Returns true if the value is NULL.
     pub fn is_null(&self) -> bool {
         matches!(self, Value::Null)
     }
 
-    /// The integer in it, whatever its width.
+    /// Returns the value of an integer of any width.
     pub fn as_i64(&self) -> Option<i64> {
         match self {
             Value::Int2(v) => Some(i64::from(*v)),
@@ -61,7 +63,7 @@ impl Value {
         }
     }
 
-    /// Bytes of heap and stack it takes, for limits on buffered rows.
+    /// Returns the memory footprint in bytes, for limits on buffered rows.
     pub fn size(&self) -> usize {
         size_of::<Value>()
             + match self {
@@ -74,8 +76,8 @@ impl Value {
 }
 
 impl Value {
-    /// Orders two values of one column as PostgreSQL does (text by its bytes, NaN above all numbers). `None` with a NULL, or for
-    /// values of different types.
+    /// Compares two values of one column as PostgreSQL does, with text in byte order and NaN above all numbers. Returns
+    /// `None` if either is NULL or the types differ.
     pub fn compare(&self, other: &Value) -> Option<Ordering> {
         Some(match (self, other) {
             (Value::Bool(a), Value::Bool(b)) => a.cmp(b),
@@ -106,7 +108,7 @@ impl Value {
         })
     }
 
-    /// Equality that takes NULL for a value: two NULLs match. (SQL's `IS NOT DISTINCT FROM`.)
+    /// Returns true if the values are equal or both NULL, like `IS NOT DISTINCT FROM`.
     pub fn matches(&self, other: &Value) -> bool {
         (self.is_null() && other.is_null()) || self.compare(other) == Some(Ordering::Equal)
     }

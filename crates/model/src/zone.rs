@@ -1,7 +1,7 @@
-//! Time zones: what clocks at a place show at a moment; with them, how a session writes dates.
+//! Time zones, together with a session's date style.
 //!
-//! Invariant: every moment that SQL has gets an offset, by the rules of the time zone database that is built in. Beyond the years that
-//! those rules are written for the calendar repeats every 400 years, and so do they.
+//! Invariant: every SQL timestamp has an offset, according to the built-in time zone database. Past the last year that
+//! the database supports, the rules repeat with the 400-year Gregorian cycle.
 
 use crate::text::{DateForm, DateOrder, DateStyle};
 use crate::{Error, ErrorKind, Result};
@@ -11,13 +11,13 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 const SECOND: i64 = 1_000_000;
-/// After so many seconds the Gregorian calendar begins anew, on the same day of the week.
+/// The length of the 400-year Gregorian cycle in seconds. Dates and weekdays repeat after it.
 const CYCLE: i64 = 146_097 * 86_400;
-/// Farthest offset that a number gives, in hours.
+/// The maximum magnitude of a numeric offset, in hours.
 const MAX_HOURS: f64 = 25.0;
 
-/// Abbreviations that stand for one offset, as PostgreSQL's default set has them. Those whose offset has changed over the years
-/// (`MSK`, `CLT` …) are not known here: their zone's name says what is meant.
+/// Abbreviations with a fixed offset, from PostgreSQL's default set. Abbreviations whose offset has changed over time,
+/// such as `MSK` and `CLT`, are not supported and require the full zone name.
 const ABBREVIATIONS: &str = "ACDT+10:30 ACSST+10:30 ACST+9:30 ACT-5 ACWST+8:45 ADT-3 AEDT+11 AESST+11 AEST+10 AFT+4:30 AKDT-8 \
     AKST-9 ALMST+7 ALMT+6 AMT-4 AST-4 AWSST+9 AWST+8 AZOST+0 AZOT-1 BDST+2 BDT+6 BNT+8 BORT+8 BOT-4 BRA-3 BRST-2 BRT-3 BST+1 \
     BTT+6 CADT+10:30 CAST+9:30 CCT+8 CDT-5 CEST+2 CET+1 CETDST+2 CHADT+13:45 CHAST+12:45 CHUT+10 CLST-3 COT-5 CST-6 CXT+7 \
@@ -28,10 +28,10 @@ const ABBREVIATIONS: &str = "ACDT+10:30 ACSST+10:30 ACST+9:30 ACT-5 ACWST+8:45 A
     SCT+4 TAHT-10 TFT+5 TJT+5 TOT+13 TRUT+10 TVT+12 UCT+0 ULAST+9 UT+0 UTC+0 UYST-2 UYT-3 UZST+6 UZT+5 VUT+11 WADT+8 WAKT+12 \
     WAST+7 WAT+1 WDT+9 WET+0 WETDST+1 WFT+12 WGST-2 WGT-3 XJT+6 YAPT+10 YEKST+6 Z+0 ZULU+0";
 
-/// A session's time zone, by default UTC, and its style of dates.
+/// A session's time zone (UTC by default) and date style.
 #[derive(Clone, Debug, Default)]
 pub struct Zone {
-    /// `None`: UTC.
+    /// The zone's rules, or `None` for UTC.
     rules: Option<Arc<Rules>>,
     dates: DateStyle,
 }
@@ -58,24 +58,25 @@ impl Hash for Zone {
 }
 
 impl Zone {
-    /// Coordinated universal time, and dates as ISO 8601 has them.
+    /// UTC with the ISO date style.
     pub const UTC: Zone = Zone { rules: None, dates: DateStyle { form: DateForm::Iso, order: DateOrder::Mdy } };
 
     fn of(name: impl Into<String>, zone: TimeZone) -> Self {
         Zone { rules: Some(Arc::new(Rules { name: name.into(), zone })), dates: DateStyle::default() }
     }
 
-    /// The same zone with dates in this style.
+    /// Returns this zone with the given date style.
     pub fn with_dates(self, dates: DateStyle) -> Self {
         Zone { dates, ..self }
     }
 
-    /// How dates are read and written.
+    /// Returns the date style.
     pub fn dates(&self) -> DateStyle {
         self.dates
     }
 
-    /// The zone that `SET TimeZone` means: a name of the database in any case, hours east of Greenwich, or a POSIX zone.
+    /// Parses a value of `SET TimeZone`: a case-insensitive IANA name, a number of hours east of Greenwich, or a POSIX
+    /// zone.
     ///
     /// # Errors
     /// 22023.
@@ -90,7 +91,8 @@ impl Zone {
         }
     }
 
-    /// The zone that `AT TIME ZONE` means: an abbreviation, or as [`Zone::setting`]. Offsets are POSIX's: `+02` is west of Greenwich.
+    /// Parses the operand of `AT TIME ZONE`: an abbreviation, or a name as in [`Zone::setting`]. Offsets follow POSIX,
+    /// so `+02` is west of Greenwich.
     ///
     /// # Errors
     /// 22023.
@@ -116,7 +118,8 @@ impl Zone {
             let zone = seconds(name).and_then(|west| fixed(-west));
             return zone.map(|zone| Zone::of(name, zone)).ok_or_else(|| unknown(text));
         }
-        // The name that a number of hours is given, `<+05:30>-05:30`: POSIX has no colon between the brackets.
+        // Handle the names generated for numeric offsets, such as `<+05:30>-05:30`. POSIX does not allow a colon inside
+        // the brackets.
         let offset = name.strip_prefix('<').and_then(|rest| rest.split_once('>')).map(|(_, west)| west);
         if let Some(zone) =
             offset.filter(|west| west.starts_with(['+', '-'])).and_then(seconds).and_then(|west| fixed(-west))
@@ -127,33 +130,33 @@ impl Zone {
             let name = zone.iana_name().unwrap_or(name).to_owned();
             return Ok(Zone::of(name, zone));
         }
-        // Without a digit it would be a name, and there is none.
+        // A POSIX zone needs a digit. Anything else is an unknown name.
         let posix = if name.contains(|c: char| c.is_ascii_digit()) { TimeZone::posix(name).ok() } else { None };
         posix.map(|zone| Zone::of(name, zone)).ok_or_else(|| unknown(text))
     }
 
-    /// Its name, as SHOW gives it.
+    /// Returns the zone's name, as displayed by SHOW.
     pub fn name(&self) -> &str {
         self.rules.as_ref().map_or("UTC", |rules| &rules.name)
     }
 
-    /// Whether its clocks always show UTC.
+    /// Returns true if this is the UTC zone.
     pub fn is_utc(&self) -> bool {
         self.rules.is_none()
     }
 
-    /// Seconds that its clocks are ahead of UTC at a moment, in microseconds since 1970.
+    /// Returns the offset in seconds east of UTC at an instant, given in microseconds since the Unix epoch.
     pub fn offset(&self, moment: i64) -> i64 {
         self.rules.as_ref().map_or(0, |rules| rules.zone.to_offset(timestamp(moment)).seconds().into())
     }
 
-    /// What its clocks show at a moment; both in microseconds since 1970, of UTC and of the clocks.
+    /// Converts an instant to local time. Both are in microseconds since 1970-01-01.
     pub fn local(&self, moment: i64) -> i64 {
         moment.saturating_add(self.offset(moment) * SECOND)
     }
 
-    /// The moment at which its clocks show this. A time that they skip is counted by the offset before, and of two moments it is the
-    /// second, as in PostgreSQL.
+    /// Converts a local time to an instant. As in PostgreSQL, a skipped time uses the offset before the transition, and
+    /// an ambiguous time resolves to the later instant.
     pub fn moment(&self, local: i64) -> i64 {
         let Some(rules) = &self.rules else { return local };
         let shown = Offset::UTC.to_datetime(timestamp(local));
@@ -163,7 +166,7 @@ impl Zone {
         local.saturating_sub(i64::from(offset.seconds()) * SECOND)
     }
 
-    /// What the zone's time is called at a moment: `CEST`.
+    /// Returns the zone's abbreviation at an instant, such as `CEST`.
     pub fn abbreviation(&self, moment: i64) -> String {
         match &self.rules {
             None => "UTC".into(),
@@ -181,16 +184,17 @@ fn fixed(seconds: i64) -> Option<TimeZone> {
     Offset::from_seconds(i32::try_from(seconds).ok()?).ok().map(TimeZone::fixed)
 }
 
-/// A moment as `jiff` counts it, at the same place of the calendar's cycle where it is beyond the last year that `jiff` has.
+/// Converts an instant to a `jiff` timestamp. Instants beyond the range of `jiff` are shifted back by whole Gregorian
+/// cycles.
 fn timestamp(micros: i64) -> Timestamp {
     let second = micros.div_euclid(SECOND);
     let beyond = second - Timestamp::MAX.as_second();
     let second = if beyond > 0 { second - (beyond + CYCLE - 1) / CYCLE * CYCLE } else { second };
-    // SQL has no moment before `jiff`'s first one.
+    // No SQL timestamp is earlier than the minimum of `jiff`.
     Timestamp::from_second(second).unwrap_or(Timestamp::MIN)
 }
 
-/// `±HH[:MM[:SS]]` as seconds.
+/// Parses `±HH[:MM[:SS]]` into seconds.
 fn seconds(offset: &str) -> Option<i64> {
     let (sign, rest) = match offset.split_at_checked(1)? {
         ("+", rest) => (1, rest),
@@ -210,7 +214,7 @@ fn seconds(offset: &str) -> Option<i64> {
     Some(sign * total)
 }
 
-/// `+HH[:MM[:SS]]`, as PostgreSQL writes an offset.
+/// Formats an offset as `±HH[:MM[:SS]]`, as PostgreSQL does.
 pub(crate) fn offset_text(seconds: i64) -> String {
     let (sign, rest) = if seconds < 0 { ('-', -seconds) } else { ('+', seconds) };
     let (hours, minutes, seconds) = (rest / 3600, rest / 60 % 60, rest % 60);
@@ -226,7 +230,7 @@ mod tests {
     use super::*;
     use crate::text::{parse_timestamp, parse_timestamptz, write_timestamptz};
 
-    /// What PostgreSQL 15 says of the same.
+    /// The expected values come from PostgreSQL 15.
     #[test]
     fn clocks_go_forward_and_back() -> Result<()> {
         let berlin = Zone::setting("europe/berlin")?;

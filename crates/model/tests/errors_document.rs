@@ -1,4 +1,4 @@
-//! `docs/errors.md` lists every kind of error, and nothing else. `ATOLL_BLESS=1` writes its table anew.
+//! Checks that `docs/errors.md` lists exactly the defined error kinds. `ATOLL_BLESS=1` regenerates its table.
 
 use atoll_model::ErrorKind;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 const BEGIN: &str = "<!-- table: made by crates/model/tests/errors_document.rs -->\n";
 const END: &str = "<!-- end of table -->\n";
 
-/// Sorted by SQLSTATE, as PostgreSQL's appendix is.
+/// Builds the table, sorted by SQLSTATE like PostgreSQL's appendix.
 fn table() -> Result<String, Box<dyn std::error::Error>> {
     let mut kinds = ErrorKind::ALL.to_vec();
     kinds.sort_by_key(|kind| (kind.sqlstate(), kind.code()));
@@ -25,15 +25,18 @@ fn table() -> Result<String, Box<dyn std::error::Error>> {
 fn the_document_has_every_kind() -> TestResult {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/errors.md");
     let text = fs::read_to_string(path)?;
-    let (before, rest) = text.split_once(BEGIN).ok_or("the table's beginning is missing")?;
-    let (found, after) = rest.split_once(END).ok_or("the table's end is missing")?;
+    let (before, rest) = text.split_once(BEGIN).ok_or("the table's start marker is missing")?;
+    let (found, after) = rest.split_once(END).ok_or("the table's end marker is missing")?;
     let wanted = table()?;
     if env::var_os("ATOLL_BLESS").is_some() {
         fs::write(path, format!("{before}{BEGIN}{wanted}{END}{after}"))?;
         return Ok(());
     }
     for (found, wanted) in found.lines().zip(wanted.lines()) {
-        assert_eq!(found, wanted, "ATOLL_BLESS=1 cargo test -p atoll-model errors_document writes the table anew");
+        assert_eq!(
+            found, wanted,
+            "regenerate the table with ATOLL_BLESS=1 cargo test -p atoll-model --test errors_document"
+        );
     }
     assert_eq!(found.lines().count(), wanted.lines().count());
     Ok(())
@@ -46,8 +49,8 @@ fn codes_and_sqlstates_are_well_formed_and_unique() {
         let (code, state) = (kind.code(), kind.sqlstate());
         assert!(code.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'), "{code}");
         assert!(state.len() == 5 && state.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit()), "{state}");
-        assert!(!kind.meaning().is_empty(), "{code} has no meaning");
-        assert_eq!(codes.insert(code, kind), None, "{code} stands for two kinds");
-        assert_eq!(states.insert(state, kind), None, "{state} stands for two kinds");
+        assert!(!kind.meaning().is_empty(), "{code} has no description");
+        assert_eq!(codes.insert(code, kind), None, "code {code} is used by two error kinds");
+        assert_eq!(states.insert(state, kind), None, "SQLSTATE {state} is used by two error kinds");
     }
 }

@@ -1,8 +1,9 @@
-//! What a row costs on its way through the node into the embedded store: plain, and with its place looked up at a parent; and
-//! the demo's readings, as COPY brings them, with keys in order and in no order.
+//! Measures the cost per row of writing through the node into the embedded store. Covers simple tables, derived
+//! fragmentation (which looks up the parent row), and the demo's readings in COPY-sized batches with sorted and
+//! shuffled keys.
 //!
-//! `cargo bench -p atoll-node [-- NAME]` prints microseconds per row; the difference between the lines is the node's price for
-//! placement, uniqueness over fragments and foreign keys.
+//! `cargo bench -p atoll-node [-- NAME]` prints microseconds per row. The differences between the lines are the cost of
+//! row placement, cross-fragment uniqueness checks and foreign keys.
 
 #[path = "../tests/node/world/mod.rs"]
 mod world;
@@ -13,14 +14,14 @@ use atoll_ports::site::RowChange;
 use std::time::{Duration, Instant};
 use world::*;
 
-/// The program's allocator.
+/// The allocator that the server uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USERS: i32 = 10_000;
 const ROWS: i32 = 400_000;
 const READINGS: i32 = 1_000_000;
-/// Rows in a batch, as COPY has them.
+/// Number of rows per batch, as in COPY.
 const CHUNK: i32 = 2048;
 
 async fn load(w: &World, name: &str, count: i32, row: impl Fn(i32) -> Row) -> Result<()> {
@@ -45,7 +46,7 @@ async fn load(w: &World, name: &str, count: i32, row: impl Fn(i32) -> Row) -> Re
     Ok(())
 }
 
-/// A reading of the demo's news.
+/// Generates a row like those of the readings table in the news demo.
 fn reading(i: i32) -> Row {
     let draw = i.wrapping_mul(7919);
     vec![
@@ -88,7 +89,7 @@ async fn run() -> Result<()> {
         w.create(readings).await?;
     }
     load(&w, "readings", READINGS, reading).await?;
-    // A factor that has no divisor in common with the count reaches every key once.
+    // The multiplier is coprime with the row count, so every key occurs exactly once.
     load(&w, "shuffled", READINGS, |i| reading((i64::from(i) * 611_953 % i64::from(READINGS)) as i32)).await?;
     Ok(())
 }

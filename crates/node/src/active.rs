@@ -1,4 +1,5 @@
-//! The transactions that are open: for views, and for knowing when nobody can need what DDL has left behind.
+//! Registry of open transactions. It feeds the system views and determines when data that DDL has made obsolete is no
+//! longer needed.
 
 use crate::term;
 use atoll_model::CatalogVersion;
@@ -29,7 +30,7 @@ pub(crate) trait ActiveTransaction: Send + Sync {
 /// Transactions by number. An entry is `None` while its transaction is being constructed.
 type Shard = Mutex<HashMap<u64, Option<Weak<dyn ActiveTransaction>>>>;
 
-/// Open transactions by number. Numbers are given in the order of beginning.
+/// Open transactions by number. Numbers are assigned in start order.
 pub(crate) struct Active {
     next: AtomicU64,
     shards: [Shard; SHARDS],
@@ -44,8 +45,10 @@ impl Active {
         &self.shards[id as usize % SHARDS]
     }
 
-    /// Registers a transaction. It is registered before `make` looks at the catalog: whoever finds, after publishing a catalog, no
-    /// older transaction registered may rely on every later one seeing that catalog.
+    /// Registers a transaction before `make` reads the catalog.
+    ///
+    /// A caller that publishes a catalog and then finds no older transaction registered can therefore rely on every
+    /// later transaction seeing that catalog.
     pub(crate) fn begin<T: ActiveTransaction + 'static>(&self, make: impl FnOnce(u64) -> Arc<T>) -> Arc<T> {
         let id = self.next.fetch_add(1, Ordering::SeqCst);
         self.shard(id).lock().insert(id, None);
@@ -58,17 +61,17 @@ impl Active {
         self.shard(id).lock().remove(&id);
     }
 
-    /// A number above those of all transactions that have begun.
+    /// Returns a number greater than that of any transaction started so far.
     pub(crate) fn boundary(&self) -> u64 {
         self.next.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// The oldest open transaction's number.
+    /// Returns the number of the oldest open transaction.
     pub(crate) fn oldest(&self) -> Option<u64> {
         self.shards.iter().filter_map(|s| s.lock().keys().min().copied()).min()
     }
 
-    /// How many there are, those included that have only just been registered.
+    /// Returns the number of open transactions, including those that are registered but not yet constructed.
     pub(crate) fn count(&self) -> usize {
         self.shards.iter().map(|shard| shard.lock().len()).sum()
     }

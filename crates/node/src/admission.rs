@@ -1,13 +1,16 @@
-//! How many transactions use databases at a time.
+//! Admission control: limits the number of transactions that use external databases concurrently.
 //!
-//! A transaction holds a connection at each database that it touches, to its end. If as many began as a database has connections, each could hold the last one at one
-//! database and wait for one at another, for ever. So no more are let in than can have one at every database, and the others wait here, before they hold anything:
-//! their place is taken before their first lock on a table that lies at a database.
+//! A transaction holds a connection to each database that it uses until it ends. Without a limit, each transaction
+//! could hold the last connection to one database while waiting for a connection to another, which is a deadlock. So
+//! only as many transactions are admitted as can have a connection to every database. The others wait here before they
+//! hold anything: a transaction acquires its permit before its first lock on a table stored in an external database.
 //!
-//! * Who has locks or connections by then (of embedded sites first, say) waits for a moment only, and goes past: others may wait for what it has.
-//! * Who reads once, at one database, waits for nothing else, and needs no place. So long reports at one site hold nobody up at another.
+//! * A transaction that already holds locks or connections (for example on embedded sites) waits only briefly and then
+//!   proceeds without a permit, because others may be waiting for it.
+//! * A single read from a single database waits for nothing else and needs no permit. Long reports on one site
+//!   therefore do not block transactions on another.
 //!
-//! Invariant: transactions that have a place find a connection everywhere, sooner or later.
+//! Invariant: a transaction that holds a permit eventually gets a connection to every database.
 
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::{Capacity, Site};
@@ -17,22 +20,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// One of so many connections is left for questions that take it for a moment: rows read by key, foreign keys that are checked.
+/// One in this many connections is reserved for short queries, such as key lookups and foreign key checks.
 const SPARE: usize = 5;
 
-/// How long somebody waits for whom others may wait.
+/// Maximum wait for a permit by a transaction that may be blocking others.
 pub(crate) const HURRY: Duration = Duration::from_secs(1);
 
-/// Lets transactions in.
+/// Admission control for transactions that use external databases.
 #[derive(Debug)]
 pub(crate) struct Admission {
     places: Arc<Semaphore>,
-    /// How many there are, taken or not; none while there are no databases.
+    /// Total number of permits, including those in use. Zero while there are no external databases.
     size: AtomicUsize,
     resizing: Mutex<()>,
 }
 
-/// A transaction's place, until it is dropped; `None`: it went past.
+/// A transaction's permit, released on drop. `None` if the transaction proceeded without one.
 pub(crate) type Admitted = Option<OwnedSemaphorePermit>;
 
 impl Default for Admission {
@@ -41,14 +44,14 @@ impl Default for Admission {
     }
 }
 
-fn places(capacity: &Capacity) -> usize {
+fn permit_count(capacity: &Capacity) -> usize {
     (capacity.branches - capacity.branches.div_ceil(SPARE)).max(1)
 }
 
 impl Admission {
-    /// Tables lie at these sites from now on.
+    /// Sets the number of permits to suit the smallest connection pool among `sites`, the sites that store tables.
     pub(crate) fn fit(&self, sites: impl Iterator<Item = Arc<dyn Site>>) {
-        let Some(new) = sites.filter_map(|site| site.capacity()).map(|capacity| places(&capacity)).min() else {
+        let Some(new) = sites.filter_map(|site| site.capacity()).map(|capacity| permit_count(&capacity)).min() else {
             return;
         };
         let _one = self.resizing.lock();
@@ -58,22 +61,22 @@ impl Admission {
         }
         let left = (old - new) - self.places.forget_permits(old - new);
         if left > 0 {
-            // Those that are taken go when they are given back.
+            // Remove the permits that are in use once they are released.
             let places = self.places.clone();
             let left = u32::try_from(left).unwrap_or(u32::MAX);
             tokio::spawn(async move { places.acquire_many_owned(left).await.map(OwnedSemaphorePermit::forget) });
         }
     }
 
-    /// Whether there are databases at which tables lie.
+    /// Returns true if any table is stored in an external database.
     pub(crate) fn is_needed(&self) -> bool {
         self.size.load(Ordering::Relaxed) > 0
     }
 
-    /// Waits for a place. `hurries`: others may wait for what the transaction has.
+    /// Waits for a permit. If `may_block_others` is true, waits only briefly and then returns without a permit.
     ///
     /// # Errors
-    /// `TooManyConnections`: there was none in time.
+    /// `TooManyConnections` if no permit became available in time.
     pub(crate) async fn enter(&self, patience: Duration, hurries: bool) -> Result<Admitted> {
         if !self.is_needed() {
             return Ok(None);
@@ -85,10 +88,10 @@ impl Admission {
             Err(_) => {
                 let taken = self.size.load(Ordering::Relaxed);
                 let message = format!(
-                    "{taken} transactions use databases already, which is as many as these have connections for"
+                    "too many concurrent transactions on external databases (the connection pools allow {taken})"
                 );
                 Err(Error::new(ErrorKind::TooManyConnections, message)
-                    .hint("Raise pool_size of the sites that have the fewest, or end idle transactions."))
+                    .hint("Increase pool_size of the sites with the smallest pools, or end idle transactions."))
             }
         }
     }
@@ -122,7 +125,7 @@ mod tests {
 
     #[test]
     fn one_connection_in_five_is_left() {
-        let places = |branches| places(&Capacity { branches, patience: HURRY });
+        let places = |branches| permit_count(&Capacity { branches, patience: HURRY });
         assert_eq!([1, 2, 5, 10, 20].map(places), [1, 1, 4, 8, 16]);
     }
 }

@@ -1,7 +1,8 @@
-//! Who has which advisory lock: known at the node that leads the term, which the others ask.
+//! Advisory locks. The cluster coordinator holds the lock table, and other nodes send their requests to it.
 //!
-//! Invariant: of two sessions that have a lock on one key, both have it shared. A node's locks are gone with its run. They are not stored: when
-//! another node leads, nobody has any, and sessions take theirs again.
+//! Invariant: two sessions hold a lock on the same key only if both locks are shared. A node's locks are released when
+//! its incarnation ends. Locks are not persisted: after a coordinator change the table is empty, and sessions reacquire
+//! their locks.
 
 use crate::role::ClusterRole;
 use crate::term::Question;
@@ -17,16 +18,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Locks of all sessions together, at most.
+/// Maximum number of locks across all sessions.
 const MOST: usize = 1 << 20;
 
-/// Before a lock is given back once more that the leading node has not heard of.
+/// Delay before retrying a release that the coordinator has not acknowledged.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// How long a session waits for the leading node to hear of locks that it has given back.
+/// Maximum time that a session waits for the coordinator to acknowledge a release.
 const HEARD: Duration = Duration::from_secs(1);
 
-/// The locks that are taken.
+/// The advisory locks currently held.
 #[derive(Debug, Default)]
 pub(crate) struct Advisory(Mutex<Locks>);
 
@@ -37,7 +38,8 @@ struct Locks {
 }
 
 impl Advisory {
-    /// Takes a lock, if no other session has one that does not go with it. `is_there`: whether a node's run still is.
+    /// Acquires a lock and returns true, unless another session holds a conflicting one. `is_alive` returns true for
+    /// node incarnations that are still running.
     pub(crate) fn take(
         &self,
         node: Incarnation,
@@ -47,7 +49,7 @@ impl Advisory {
         let mut locks = self.0.lock();
         let Locks { by_key, count } = &mut *locks;
         if *count >= MOST {
-            return Err(Error::new(ErrorKind::OutOfMemory, format!("more than {MOST} advisory locks")));
+            return Err(Error::new(ErrorKind::OutOfMemory, format!("cannot hold more than {MOST} advisory locks")));
         }
         let holders = by_key.entry(lock.key).or_default();
         let before = holders.len();
@@ -59,7 +61,7 @@ impl Advisory {
         if holders.iter().any(disturbs) {
             return Ok(false);
         }
-        // A question that was asked twice takes it once.
+        // A retried request must not acquire the lock twice.
         if !holders.contains(&(node, lock)) {
             holders.push((node, lock));
             *count += 1;
@@ -67,7 +69,7 @@ impl Advisory {
         Ok(true)
     }
 
-    /// Gives locks back.
+    /// Releases locks.
     pub(crate) fn give(&self, node: Incarnation, given: &[AdvisoryLock]) {
         let mut locks = self.0.lock();
         let Locks { by_key, count } = &mut *locks;
@@ -120,7 +122,7 @@ impl AdvisoryLocks for AdvisoryService {
         };
         let heard = tokio::spawn(async move {
             let question = Question::GiveAdvisory(me, locks);
-            // When the term is over, they are gone with it.
+            // Stop retrying when the term ends, because that releases the locks.
             while let Err(error) = term.ask_lead::<()>(&question).await
                 && error.kind() != ErrorKind::CoordinatorChanged
             {
@@ -143,13 +145,19 @@ mod tests {
         let lock = |session, shared, number| AdvisoryLock { key: AdvisoryKey::One(7), shared, session, number };
         let all = |_| true;
         assert!(locks.take(node(1), lock(1, false, 1), all)?);
-        assert!(locks.take(node(1), lock(1, true, 2), all)?, "a session does not disturb itself");
+        assert!(locks.take(node(1), lock(1, true, 2), all)?, "a session does not conflict with itself");
         assert!(!locks.take(node(1), lock(2, true, 1), all)?);
-        assert!(!locks.take(node(2), lock(1, true, 1), all)?, "the session of another node is another one");
+        assert!(
+            !locks.take(node(2), lock(1, true, 1), all)?,
+            "equal session numbers on different nodes are distinct sessions"
+        );
         locks.give(node(1), &[lock(1, false, 1)]);
         assert!(locks.take(node(2), lock(1, true, 1), all)?);
         assert!(!locks.take(node(2), lock(1, false, 2), all)?);
-        assert!(locks.take(node(2), lock(1, false, 2), |holder| holder != node(1))?, "a node that is gone has none");
+        assert!(
+            locks.take(node(2), lock(1, false, 2), |holder| holder != node(1))?,
+            "the locks of a departed node are released"
+        );
         locks.give(node(2), &[lock(1, true, 1), lock(1, false, 2), lock(1, false, 9)]);
         let left = locks.0.lock();
         assert_eq!((left.count, left.by_key.len()), (0, 0));

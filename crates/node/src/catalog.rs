@@ -15,19 +15,19 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
-/// The right to change the catalog, here and among the nodes.
+/// The exclusive catalog lock, held both locally and cluster-wide.
 pub(crate) struct CatalogRight {
     _here: OwnedMutexGuard<()>,
     _among_all: Option<Guard>,
 }
 
-/// A copy to be purged, and who may still read it.
+/// A replica to purge, and the transactions that may still read it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pending {
     pub(crate) purge: Purge,
-    /// Transactions of this node with lower numbers.
+    /// Local transactions with a lower number may still read the replica.
     pub(crate) boundary: u64,
-    /// Those of other nodes that see an older catalog.
+    /// Transactions on other nodes with an older catalog version may still read the replica.
     pub(crate) version: CatalogVersion,
 }
 
@@ -61,10 +61,10 @@ impl CatalogManager {
         self.current.load().catalog.clone()
     }
 
-    /// Takes the right to change the catalog. What ids others have used meanwhile is known with it.
+    /// Acquires the exclusive catalog lock, and skips the object IDs that other nodes have used in the meantime.
     ///
     /// # Errors
-    /// `CoordinatorChanged`; `CannotConnectNow`: without a majority nobody has it.
+    /// `CoordinatorChanged` if the term has ended, or `CannotConnectNow` in minority mode.
     pub(crate) async fn lock(&self) -> Result<CatalogRight> {
         self.role.check_majority()?;
         let here = self.ddl.clone().lock_owned().await;
@@ -80,14 +80,14 @@ impl CatalogManager {
         Ok(CatalogRight { _here: here, _among_all: among_all })
     }
 
-    /// Tells the other nodes of a catalog that is committed, and returns when it is in force everywhere.
+    /// Sends a committed catalog to the other nodes, and waits until it is current on all of them.
     pub(crate) async fn broadcast(&self, definitions: &Definitions, dropped: Vec<Purge>) {
         let Some(term) = &self.role.term else { return };
         match persist::encode(definitions.catalog.written_format(), &*definitions.catalog) {
             Ok(stored) => term.tell_all(&Question::Catalog { stored, dropped }).await,
-            // Another term begins with what is stored.
+            // End the term. The next one starts from the stored catalog.
             Err(error) => {
-                tracing::error!(%error, "a catalog that was stored cannot be written again");
+                tracing::error!(%error, "could not encode the committed catalog for other nodes");
                 term.end();
             }
         }
@@ -97,11 +97,11 @@ impl CatalogManager {
         self.purges.lock().retain(|pending| !done.contains(&pending.purge));
     }
 
-    /// Whether rows of an earlier copy of a fragment are yet to be removed from a site.
+    /// Returns true if an earlier replica of a fragment is still waiting to be purged from a site.
     pub(crate) fn is_being_purged(&self, site: SiteId, fragment: FragmentId) -> bool {
         let purged = self.purges.lock().iter().filter(|p| p.purge.1 == fragment).map(|p| p.purge.0).collect::<Vec<_>>();
         let catalog = self.current.load();
-        // Members of a group store its copies.
+        // Compare the underlying sites, because a group's replicas are stored on its members.
         purged
             .into_iter()
             .any(|other| catalog.stored_at(other).iter().any(|store| catalog.stored_at(site).contains(store)))

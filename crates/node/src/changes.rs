@@ -1,7 +1,9 @@
-//! How often fragments at databases were changed by this node's transactions: the numbers of their states. Embedded sites count those themselves.
+//! Version numbers for fragments in external databases, derived from the writes of this node's transactions. Embedded
+//! sites maintain their own versions.
 //!
-//! Invariant: a number is given to whoever sees that state for certain. So there is none while a transaction is changing the fragment, none for those who
-//! began to read before its last change was over, and none any more once nobody knows whether a change was committed.
+//! Invariant: a reader gets a version only if it is certain to see that state of the fragment. There is no version
+//! while a transaction is writing to the fragment, or for a reader that started before the last write finished. Once
+//! the outcome of a write is unknown, the fragment never has a version again.
 
 use atoll_model::FragmentId;
 use parking_lot::Mutex;
@@ -10,32 +12,32 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// Counts changes that are over.
+    /// Number of finished writes, used as a logical clock.
     over: AtomicU64,
-    /// One entry for each fragment that was ever changed.
+    /// One entry for each fragment that was ever written.
     fragments: Mutex<HashMap<FragmentId, Changed>>,
 }
 
 #[derive(Debug, Default)]
 struct Changed {
-    /// Transactions that are changing it.
+    /// Number of transactions that are writing to the fragment.
     by: u32,
-    /// The last one that was over.
+    /// Logical time at which the last write finished.
     last: u64,
 }
 
 impl Changes {
-    /// The moment that a reader begins at.
+    /// Returns the current logical time, which a reader records when it starts.
     pub(crate) fn now(&self) -> u64 {
         self.over.load(Ordering::SeqCst)
     }
 
-    /// A transaction is about to change a fragment, for the first time.
+    /// Records that a transaction is about to write to a fragment for the first time.
     pub(crate) fn begin(&self, fragment: FragmentId) {
         self.fragments.lock().entry(fragment).or_default().by += 1;
     }
 
-    /// It has committed, and is seen everywhere, or was rolled back.
+    /// Records that a writer has rolled back, or has committed and is visible everywhere.
     pub(crate) fn end(&self, fragment: FragmentId) {
         if let Some(changed) = self.fragments.lock().get_mut(&fragment) {
             changed.by -= 1;
@@ -43,7 +45,7 @@ impl Changes {
         }
     }
 
-    /// The number of the state that is seen by whoever began to read at a moment.
+    /// Returns the fragment version seen by a reader that started at `since`, or `None` if it is uncertain.
     pub(crate) fn version(&self, fragment: FragmentId, since: u64) -> Option<u64> {
         match self.fragments.lock().get(&fragment) {
             None => Some(0),
@@ -65,9 +67,9 @@ mod tests {
         changes.begin(fragment);
         assert_eq!((changes.version(fragment, early), changes.version(other, early)), (None, Some(0)));
         changes.end(fragment);
-        assert_eq!(changes.version(fragment, changes.now()), None, "the other one is changing it still");
+        assert_eq!(changes.version(fragment, changes.now()), None, "the second writer is still active");
         changes.end(fragment);
-        assert_eq!(changes.version(fragment, early), None, "it was read while it was changed");
+        assert_eq!(changes.version(fragment, early), None, "the read overlapped a write");
         let now = changes.now();
         let version = changes.version(fragment, now);
         assert!(version.is_some_and(|version| version > 0));

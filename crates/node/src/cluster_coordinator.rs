@@ -1,8 +1,11 @@
-//! The leading node's end: it keeps the view of the term and the locks between its nodes, and finishes what lost nodes have left.
+//! The cluster coordinator: maintains the term's view and the cluster-wide locks, and recovers the transactions of
+//! failed nodes.
 //!
-//! Invariants: what a node hears goes out in the order in which it was decided. The locks of a lost node are free when what it has prepared is finished
-//! wherever that is possible, so that no definition changes under it; and when all know of the catalog that it may have stored and told nobody of, so that
-//! the next one is made out of that.
+//! Invariants: messages to a node are sent in the order in which they were decided. A failed node's locks are released
+//! only after two conditions hold:
+//!
+//! - Its prepared transactions are resolved at all reachable sites, so that no definition changes under them.
+//! - All nodes have any catalog that it stored but did not broadcast, so that the next catalog is based on it.
 
 use crate::context::NodeContext;
 use crate::coordinator;
@@ -24,10 +27,10 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::Instant;
 
-/// Before something that has failed is tried again.
+/// Delay before retrying after an error.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How often a node that waits to be let in is taken to be there.
+/// Interval at which a node that waits for admission is treated as having sent a heartbeat.
 const SIGN: Duration = Duration::from_millis(300);
 
 pub(crate) struct Lead {
@@ -35,9 +38,10 @@ pub(crate) struct Lead {
     options: Options,
     began: Instant,
     state: Mutex<State>,
-    /// The view manager wants to be called at another time.
+    /// Notified when the view manager's next wake-up time may have changed.
     changed: Notify,
-    /// Held from the drawing of a run's number until it is in the view, so that runs enter in the order of their numbers.
+    /// Held from the allocation of an incarnation number until it is in the view, so that incarnations enter in numeric
+    /// order.
     entering: tokio::sync::Mutex<()>,
     node: OnceLock<Weak<NodeContext>>,
 }
@@ -48,17 +52,17 @@ struct State {
     ways: BTreeMap<Incarnation, Way>,
 }
 
-/// The way to a node.
+/// The connection to a member of the term.
 struct Way {
-    /// Under what number it commits among the replicated values.
+    /// The writer ID under which the member commits to the replicated metadata.
     writer: u64,
-    /// What it is told: a few messages for each lock and each change of the view.
+    /// Outgoing messages: a few for each lock and each view change.
     to: UnboundedSender<Heard>,
     is_inside: bool,
 }
 
 impl Lead {
-    /// Begins a term, with this node alone in it.
+    /// Starts a term with this node as its only member.
     pub(crate) fn begin(links: Arc<dyn Links>, me: Incarnation) -> (Arc<Lead>, Arc<Term>) {
         let options = Options::default();
         let (to, queue) = mpsc::unbounded_channel();
@@ -75,11 +79,11 @@ impl Lead {
             entering: tokio::sync::Mutex::default(),
             node: OnceLock::new(),
         });
-        // This node's own locks go the same way as those of others.
+        // This node's own lock requests use the same protocol as those of other nodes.
         let (own, served) = Conversation::pair();
         let serving = lead.clone();
         tokio::spawn(async move { serving.serve(me, served, queue).await });
-        tokio::spawn(keep(Arc::downgrade(&lead)));
+        tokio::spawn(run_timers(Arc::downgrade(&lead)));
         let succeeding = Arc::downgrade(&lead);
         tokio::spawn(async move {
             tokio::time::sleep(grace).await;
@@ -90,13 +94,13 @@ impl Lead {
         (lead, Term::leading(links, me, own))
     }
 
-    /// The node that finishes what others leave.
+    /// Sets the node that recovers the transactions of failed nodes.
     pub(crate) fn is_of(&self, node: Weak<NodeContext>) {
-        // Said once, by whoever has made both.
+        // This is called only once, when the node is opened.
         let _ = self.node.set(node);
     }
 
-    /// Lets a node in, and serves it until it is out.
+    /// Admits a node to the term, and serves it until it leaves.
     pub(crate) async fn admit(
         self: &Arc<Self>,
         node: &NodeContext,
@@ -107,9 +111,9 @@ impl Lead {
         if !node.sites.nodes().iter().any(|member| member.node == from) {
             return Err(Error::new(
                 ErrorKind::InvalidAuthorization,
-                format!("node {from} is no member of the cluster"),
+                format!("node {from} is not a member of the cluster"),
             )
-            .hint("Start it with an empty data directory to have it join again."));
+            .hint("Start it with an empty data directory to join the cluster again."));
         }
         let (to, queue) = mpsc::unbounded_channel();
         let entering = self.entering.lock().await;
@@ -130,7 +134,7 @@ impl Lead {
         }
     }
 
-    /// A node is no member of the cluster any more.
+    /// Removes a node from the term because it was removed from the cluster.
     pub(crate) fn dismiss(self: &Arc<Self>, node: NodeId) {
         let (_, view) = self.state.lock().manager.view();
         view.into_iter().filter(|who| who.node == node).for_each(|who| self.step(Input::Left(who)));
@@ -156,7 +160,7 @@ impl Lead {
             }
             Ok(())
         };
-        // Both, as neither may wait for the other.
+        // Send and receive concurrently, because neither may block the other.
         tokio::select! {
             ended = telling => ended,
             ended = listening => ended,
@@ -171,7 +175,7 @@ impl Lead {
                 let lease = self.options.lease.min(self.links.tenure());
                 let state = self.state.lock();
                 if let Some(way) = state.ways.get(&who).filter(|_| state.manager.includes(who) && !lease.is_zero()) {
-                    // Whoever does not hear it is gone.
+                    // A failed send means that the member has disconnected.
                     let _ = way.to.send(Heard::Lease(sign, lease));
                 }
                 drop(state);
@@ -210,7 +214,7 @@ impl Lead {
                     }
                     Effect::Admit(who) => {
                         has_admitted = true;
-                        tracing::info!(node = %who.node, run = who.run, "a node takes part");
+                        tracing::info!(node = %who.node, run = who.run, "node entered the term");
                         if let Some(way) = state.ways.get_mut(&who) {
                             way.is_inside = true;
                             let _ = way.to.send(Heard::Admitted(who));
@@ -222,7 +226,7 @@ impl Lead {
                             way.is_inside = false;
                             later.push((who, Some(way.writer)));
                         }
-                        // Before anybody hears that it is out: from then on they ask this node instead.
+                        // Do this before any node learns of the removal, because they then consult this node instead.
                         if let Some(node) = self.node() {
                             node.coordinator.loses(who);
                         }
@@ -233,13 +237,13 @@ impl Lead {
         }
         self.changed.notify_one();
         if has_admitted && self.has_all_members() {
-            // Who takes part in this term has ended its part in the last.
+            // Every node has entered this term, so none is still acting in the previous one.
             self.keep(Keeper::is_alone);
         }
         for (who, writer) in later {
             match writer {
                 Some(writer) => {
-                    tracing::info!(node = %who.node, run = who.run, "a node takes part no more");
+                    tracing::info!(node = %who.node, run = who.run, "node left the term");
                     tokio::spawn(self.clone().fence(who, writer));
                 }
                 None => drop(tokio::spawn(self.clone().finish(who))),
@@ -257,12 +261,12 @@ impl Lead {
         self.node.get()?.upgrade()
     }
 
-    /// Whether this node's part in the term is over: others see to what is left.
+    /// Returns true if this node's membership has ended, so that the next coordinator handles any remaining work.
     fn is_over(&self) -> bool {
         self.node().is_none_or(|node| node.coordinator.is_over())
     }
 
-    /// Sees to it that nothing more is decided in a lost node's name.
+    /// Fences a failed node, so that it cannot record any more decisions.
     async fn fence(self: Arc<Self>, who: Incarnation, writer: u64) {
         if let Some(node) = self.node() {
             node.sites.refuse(Lost::Run(who.run)).await;
@@ -271,13 +275,13 @@ impl Lead {
             match self.links.fence(writer).await {
                 Ok(()) => return self.step(Input::Fenced(who)),
                 Err(_) if self.is_over() => return,
-                Err(error) => tracing::warn!(node = %who.node, %error, "a lost node could not be fenced yet"),
+                Err(error) => tracing::warn!(node = %who.node, %error, "could not fence a failed node; retrying"),
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Finishes what a lost node has left prepared, and frees its locks.
+    /// Resolves a failed node's prepared transactions and releases its locks.
     async fn finish(self: Arc<Self>, who: Incarnation) {
         if let Some(node) = self.node() {
             node.sites.tell(Lost::Run(who.run), who.node).await;
@@ -287,7 +291,7 @@ impl Lead {
                 Ok(()) => break,
                 Err(_) if self.is_over() => return,
                 Err(error) => {
-                    tracing::warn!(node = %who.node, %error, "what a lost node has decided could not be read yet")
+                    tracing::warn!(node = %who.node, %error, "could not read the decisions of a failed node; retrying")
                 }
             }
             tokio::time::sleep(PAUSE).await;
@@ -300,7 +304,7 @@ impl Lead {
     }
 }
 
-/// Takes over what a lost node has decided, which is final by now.
+/// Takes over the commit decisions and catalog changes of a failed node, which are final by now.
 async fn inherit(node: &NodeContext, who: Incarnation) -> Result<()> {
     let branch = node.home.branch().await?;
     let log = coordinator::decisions(&*branch)?;
@@ -315,8 +319,8 @@ async fn inherit(node: &NodeContext, who: Incarnation) -> Result<()> {
     Ok(())
 }
 
-/// Calls the view manager when it wants to be called, for as long as the term lasts.
-async fn keep(lead: Weak<Lead>) {
+/// Fires the view manager's timers for as long as the term lasts.
+async fn run_timers(lead: Weak<Lead>) {
     loop {
         let Some(this) = lead.upgrade() else { return };
         let at = this.state.lock().manager.wake_at();

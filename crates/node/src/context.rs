@@ -55,7 +55,7 @@ impl NodeContext {
     }
 
     pub(crate) fn replicator(&self) -> Result<&Arc<Replicator>> {
-        self.replicator.as_ref().ok_or_else(|| Error::unsupported("this node has no store for leaderless tables"))
+        self.replicator.as_ref().ok_or_else(|| Error::unsupported("this node does not support leaderless tables"))
     }
 }
 

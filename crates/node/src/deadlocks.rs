@@ -1,11 +1,14 @@
-//! Deadlocks between transactions, over all that they can wait for: tables, the catalog, rows, here and at other nodes.
+//! Deadlock detection across all lock types (table, catalog and row locks) and all nodes.
 //!
-//! The store finds cycles of row locks alone, when a wait begins (`storage/kv/locks.rs`). Others lead through a table's lock, or through several participants, maybe with transactions of
-//! several nodes. So whoever waits for longer looks, now and then, whether it waits for itself. Edges are derived from who holds and who waits at that moment. (Özsu & Valduriez, section 5.2.3: a
-//! centralized detector over the wait-for graph, which each look is once.)
+//! The store detects cycles that consist only of its row locks, when a wait begins (`storage/kv/locks.rs`). Other
+//! cycles involve table locks or several participants, and may include transactions on several nodes. A transaction
+//! that has waited for a while therefore checks periodically whether it is part of a cycle. Each check builds a
+//! wait-for graph from the current lock holders and waiters, like one run of a centralized detector (Özsu & Valduriez,
+//! section 5.2.3).
 //!
-//! Invariant: of a cycle's members one gives up. Where a cycle leads through this node's locks on tables alone, looks are made one at a time, so that others see that it is gone; of any other it is
-//! the greatest member by [`Graph::rank`], and what was seen of several nodes at slightly different moments has to be seen twice.
+//! Invariant: one member of each cycle is aborted. Checks by waiters on this node's table locks run one at a time, so
+//! that later checks see that the cycle is broken. In any other cycle the victim is the member with the highest
+//! [`WaitForGraph::rank`]. Such a cycle must be observed twice, because nodes are sampled at slightly different times.
 
 use crate::active::{Active, ActiveTransaction};
 use crate::coordinator::Coordinator;
@@ -23,35 +26,36 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a call lasts before a cycle is looked for, and between one look and the next.
+/// Time that a call waits before the first deadlock check.
 const FIRST_LOOK: Duration = Duration::from_millis(100);
 
-/// Each wait between two looks is longer than the one before, up to this: many may wait for one.
+/// Maximum interval between checks. The interval grows because many transactions may be waiting for the same one.
 const LAST_LOOK: Duration = Duration::from_secs(2);
 
-/// A call that lasts so long has databases asked who waits for whom there, which costs them more than a look at what is here.
+/// Wait time after which a check also queries external databases for their lock waits, which is more expensive than a
+/// local check.
 const ASKS_SITES: Duration = Duration::from_millis(300);
 
-/// How long a database may take to say so.
+/// Timeout for querying the lock waits of an external database.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// A transaction of any node.
+/// Identifies a transaction in the cluster.
 pub(crate) type Who = (Incarnation, u64);
 
-/// Whoever holds locks at a participant, as that calls it.
+/// A lock owner at a participant, identified by the ID that the participant uses.
 type Owner = (ParticipantId, u64);
 
-/// What a transaction holds, and for whom it waits.
+/// A transaction's lock owner IDs, and the owners that block it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Waits {
     who: Who,
     is: Vec<Owner>,
     blocked_by: Vec<Owner>,
-    /// At tables' locks: transactions of the same node.
+    /// Transactions on the same node that block it on a table lock.
     behind: Vec<u64>,
 }
 
-/// What a transaction has of the locks between nodes, and what it waits for.
+/// The cluster-wide locks that a transaction holds and waits for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Shares {
     who: Who,
@@ -59,12 +63,12 @@ pub(crate) struct Shares {
     wants: Option<Lock>,
 }
 
-/// All that is known of transactions at a moment.
+/// A snapshot of the wait-for graph.
 #[derive(Default)]
 struct Graph {
     waits: Vec<Waits>,
     shares: Vec<Shares>,
-    /// Who waits for whom at sites that tell only when they are asked.
+    /// Pairs of waiter and holder at sites that must be queried for their lock waits.
     at_sites: Vec<(Owner, Owner)>,
 }
 
@@ -78,7 +82,8 @@ pub(crate) struct DeadlockDetector<'a> {
 }
 
 impl DeadlockDetector<'_> {
-    /// Whether a transaction that waits at a table or for the catalog waits for itself; then it has given up.
+    /// Returns true if a transaction that waits for a table or catalog lock is deadlocked. If so, removes its wait from
+    /// the graph.
     pub(crate) fn waits_for_itself(&self, start: u64) -> bool {
         let _one = self.gates.looks.lock();
         let graph = Graph { waits: self.own_waits(), ..Graph::default() };
@@ -89,7 +94,7 @@ impl DeadlockDetector<'_> {
         found
     }
 
-    /// For whom the transactions of this node wait.
+    /// Returns the lock waits of this node's transactions.
     pub(crate) fn own_waits(&self) -> Vec<Waits> {
         let me = self.coordinator.me();
         let waits = |txn: &Arc<dyn ActiveTransaction>| {
@@ -105,7 +110,7 @@ impl DeadlockDetector<'_> {
         self.active.all().iter().map(waits).collect()
     }
 
-    /// What the transactions of this node have of locks between nodes, and wait for.
+    /// Returns the cluster-wide locks that this node's transactions hold and wait for.
     pub(crate) fn own_shares(&self) -> Vec<Shares> {
         let me = self.coordinator.me();
         let shares = |txn: &Arc<dyn ActiveTransaction>| {
@@ -115,10 +120,10 @@ impl DeadlockDetector<'_> {
         self.active.all().iter().map(shares).collect()
     }
 
-    /// Has a call of a transaction that may wait for others end when it is the one to give up in a cycle.
+    /// Runs a call that may block, and aborts it if the transaction is chosen as a deadlock victim.
     ///
     /// # Errors
-    /// `Deadlock`; those of the call.
+    /// `Deadlock`, or any error from the call.
     pub(crate) async fn watched<T>(self, txn: u64, call: impl Future<Output = Result<T>>) -> Result<T> {
         if self.coordinator.is_alone() {
             return call.await;
@@ -133,8 +138,8 @@ impl DeadlockDetector<'_> {
             let asks_sites = began.elapsed() >= ASKS_SITES;
             if self.is_to_give_up(txn, asks_sites).await && self.is_to_give_up(txn, asks_sites).await {
                 return Err(Error::new(ErrorKind::Deadlock, "deadlock detected")
-                    .detail("This transaction and others wait for each other's locks at several sites or nodes.")
-                    .hint("Run the transaction again."));
+                    .detail("This transaction and others are waiting for each other's locks on several sites or nodes.")
+                    .hint("Retry the transaction."));
             }
             pause = (2 * pause).min(LAST_LOOK);
         }
@@ -156,7 +161,7 @@ impl DeadlockDetector<'_> {
         graph.gives_up(me)
     }
 
-    /// Who waits for whom, at all nodes and sites.
+    /// Returns the pairs of waiter and holder across all nodes and sites.
     pub(crate) async fn all_waits(&self) -> BTreeSet<(Who, Who)> {
         let mut graph = Graph { waits: self.own_waits(), shares: self.own_shares(), at_sites: vec![] };
         self.complete(&mut graph, Some(&BTreeSet::new())).await;
@@ -164,10 +169,11 @@ impl DeadlockDetector<'_> {
         graph.waits.iter().flat_map(|waits| blockers(waits.who).into_iter().map(|holds| (waits.who, holds))).collect()
     }
 
-    /// Adds what the other nodes know, and the sites that were not `asked` yet; `None`: no sites.
+    /// Adds the waits on other nodes, and on the sites that are not in `queried`. If `queried` is `None`, no site is
+    /// queried.
     async fn complete(&self, graph: &mut Graph, asked: Option<&BTreeSet<ParticipantId>>) {
         if let Some(term) = self.term {
-            // Of a node that does not answer, nothing is known: no cycle is found through it.
+            // An unresponsive node contributes no edges, so cycles through it are not detected.
             let asked = term.others().into_iter().map(async |who| {
                 let (waits, shares) = (Question::Waits, Question::Shares);
                 let (waits, shares) = join!(term.ask(who.node, &waits), term.ask(who.node, &shares));
@@ -184,13 +190,14 @@ impl DeadlockDetector<'_> {
         }
     }
 
-    /// Who waits for whom at these participants. Of one that does not answer, nothing is known: no cycle is found through it, and `lock_timeout` ends it.
+    /// Returns the pairs of waiter and holder at `participants`. Cycles through an unresponsive participant are not
+    /// detected, and end with `lock_timeout`.
     async fn waits_at_sites(&self, participants: impl Iterator<Item = ParticipantId>) -> Vec<(Owner, Owner)> {
         let asked = participants.filter_map(|p| Some((p, self.coordinator.site(p)?))).map(async |(p, site)| {
             let told = match tokio::time::timeout(ANSWER, site.waits()).await {
                 Ok(Ok(told)) => told,
                 Ok(Err(error)) => {
-                    tracing::debug!(participant = %p, %error, "a site does not tell who waits there");
+                    tracing::debug!(participant = %p, %error, "could not query the lock waits of a site");
                     vec![]
                 }
                 Err(_) => vec![],
@@ -202,7 +209,7 @@ impl DeadlockDetector<'_> {
 }
 
 impl Waits {
-    /// Where the transaction may hold locks, or wait for some.
+    /// Returns the participants at which the transaction may hold or wait for locks.
     fn participants(&self) -> impl Iterator<Item = ParticipantId> {
         self.is.iter().filter(|(_, owner)| *owner != 0).map(|(p, _)| *p)
     }
@@ -218,18 +225,19 @@ impl Graph {
             || self.shares.iter().any(|s| s.who == who && s.wants.is_some())
     }
 
-    /// Whether it is this one that has to end a cycle.
+    /// Returns true if the transaction is the victim of a deadlock cycle.
     fn gives_up(&self, who: Who) -> bool {
         self.leads_back(who, |member| self.rank(member) < self.rank(who))
     }
 
-    /// Who wants to have a lock between nodes alone gives up last: its node goes on asking for it, and others would go on waiting behind that.
+    /// Orders transactions for victim selection. A waiter for an exclusive cluster-wide lock is chosen last, because
+    /// its node would keep requesting the lock and others would keep queueing behind that request.
     fn rank(&self, who: Who) -> (bool, Who) {
         let wants = self.shares.iter().find(|s| s.who == who).and_then(|s| s.wants);
         (!matches!(wants, Some((_, Mode::Exclusive))), who)
     }
 
-    /// Tells for whom a transaction waits.
+    /// Returns a function that lists the transactions that block a given one.
     fn blockers(&self) -> impl Fn(Who) -> Vec<Who> {
         let owned = self.waits.iter().flat_map(|w| w.is.iter().map(|owner| (*owner, w.who)));
         let owners: HashMap<Owner, Who> = owned.filter(|((_, owner), _)| *owner != 0).collect();
@@ -244,7 +252,7 @@ impl Graph {
         }
     }
 
-    /// Whether a transaction waits for itself, over others of which this holds.
+    /// Returns true if `start` is in a cycle whose other members all satisfy `through`.
     fn leads_back(&self, start: Who, through: impl Fn(Who) -> bool) -> bool {
         let blockers = self.blockers();
         let (mut seen, mut todo) = (HashSet::new(), vec![start]);
@@ -261,7 +269,8 @@ impl Graph {
         false
     }
 
-    /// Transactions for whom one of these waits at a site, be it behind clients that the site has of its own.
+    /// Returns the transactions that block any of the given lock owners at a site, directly or through the site's other
+    /// clients.
     fn blockers_at_sites(&self, is: &[Owner], owners: &HashMap<Owner, Who>) -> Vec<Who> {
         let (mut found, mut seen, mut todo) = (vec![], HashSet::new(), is.to_vec());
         while let Some(waiting) = todo.pop() {
@@ -276,7 +285,8 @@ impl Graph {
         found
     }
 
-    /// Transactions that keep a lock between nodes from this one: those of other nodes that use it, and any that wait to have it alone, who may have asked before.
+    /// Returns the transactions that block this one on a cluster-wide lock. These are conflicting holders on other
+    /// nodes, and waiters for an exclusive lock, which may be ahead in the queue.
     fn blockers_between_nodes(&self, who: Who) -> impl Iterator<Item = Who> {
         let wanted = self.shares.iter().find(|s| s.who == who).and_then(|s| s.wants);
         let keeps = move |other: &&Shares| {
@@ -307,7 +317,7 @@ mod tests {
         Waits { who, is: is.to_vec(), blocked_by: blocked_by.to_vec(), behind: vec![] }
     }
 
-    /// Who gives up, and who waits for itself at all.
+    /// Returns for each transaction whether it is a victim, and whether it is in a cycle.
     fn members(graph: &Graph, of: &[Who]) -> (Vec<bool>, Vec<bool>) {
         let gives_up = of.iter().map(|me| graph.gives_up(*me)).collect();
         (gives_up, of.iter().map(|me| graph.leads_back(*me, |_| true)).collect())
@@ -323,14 +333,18 @@ mod tests {
             txn(all[3], &[(HERE, 99)], &[(HERE, 70)]),
         ];
         let (gives_up, is_in_one) = members(&Graph { waits, ..Graph::default() }, &all);
-        assert_eq!(gives_up, [false, true, false, false], "the last one waits for a cycle, and is in none");
+        assert_eq!(
+            gives_up,
+            [false, true, false, false],
+            "the last transaction waits for the cycle but is not part of it"
+        );
         assert_eq!(is_in_one, [true, true, true, false]);
     }
 
     #[test]
     fn cycles_lead_through_databases_that_have_to_be_asked() {
         let all = [who(1, 7), who(1, 8), who(1, 9)];
-        // The last one has no lock anywhere: its owners' numbers are those of nobody.
+        // The last transaction holds no locks, so its owner IDs are zero.
         let waits = vec![
             txn(all[0], &[(HERE, 70), (THERE, 71)], &[]),
             txn(all[1], &[(HERE, 80), (THERE, 81)], &[]),
@@ -349,15 +363,20 @@ mod tests {
         let all = [who(1, 7), who(2, 7), who(2, 8)];
         let shares = |who, has: &[Lock], wants| Shares { who, has: has.to_vec(), wants };
         let mut graph = Graph::default();
-        // Both write to a table of their own, and want to change the other one's definition.
+        // Two transactions each write to one table and then try to alter the other's table.
         graph.shares.push(shares(all[0], &[(table(1), shared)], Some((table(2), exclusive))));
         graph.shares.push(shares(all[1], &[(table(2), shared)], Some((table(1), exclusive))));
         graph.shares.push(shares(all[2], &[(table(3), shared)], Some((table(1), shared))));
         assert!(all.iter().all(|who| graph.is_waiting(*who)));
-        assert_eq!(members(&graph, &all), (vec![false, true, false], vec![true, true, false]), "writers go together");
+        assert_eq!(
+            members(&graph, &all),
+            (vec![false, true, false], vec![true, true, false]),
+            "writers do not block each other"
+        );
 
-        // One wants the table for itself, one has written to it and waits for a row of the third, which wants to write to it as well. The first does not give
-        // up, whoever is greater, and wherever it is.
+        // The first transaction waits for an exclusive table lock. The second has written to the table and waits for a
+        // row of the third, which waits to write to the table. The first is never the victim, whatever its number and
+        // node.
         for alters in [who(1, 7), who(2, 9)] {
             let (has_written, writes) = (who(3, 1), who(2, 8));
             let shares = vec![

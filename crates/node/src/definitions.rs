@@ -1,30 +1,31 @@
-//! A catalog together with what writing needs to know of it at every row, worked out once.
+//! A catalog with precomputed lookups that the write path needs for every row.
 
 use atoll_model::{Catalog, Fragmentation, RelationId, Table};
 use std::collections::{HashMap, HashSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A catalog, indexed.
+/// A catalog with indexes of the relationships between its tables.
 pub(crate) struct Definitions {
     pub(crate) catalog: Arc<Catalog>,
-    /// For each table that is a parent: who has to be looked at when its rows go or change.
+    /// For each parent table, the tables to check when one of its rows is deleted or updated.
     children: HashMap<RelationId, Children>,
-    /// Foreign keys, as a table and the position in its `foreign_keys`, whose rows lie with those that they refer to.
+    /// Foreign keys whose referencing rows are co-located with the referenced rows, as a table and a position in its
+    /// `foreign_keys`.
     together: HashSet<(RelationId, usize)>,
 }
 
-/// The dependents of a parent's rows.
+/// The tables that depend on the rows of a parent table.
 #[derive(Default, PartialEq, Eq)]
 pub(crate) struct Children {
-    /// Children by foreign key: the table, and the position in its `foreign_keys`.
+    /// Referencing foreign keys, as a table and a position in its `foreign_keys`.
     pub(crate) references: Vec<(RelationId, usize)>,
-    /// Tables whose rows lie where this one's rows lie, and so move with them.
+    /// Tables whose rows are stored with the parent's rows and move with them.
     pub(crate) followers: Vec<RelationId>,
 }
 
 impl Children {
-    /// Their tables, some more than once.
+    /// Returns the dependent tables, possibly with duplicates.
     pub(crate) fn tables(&self) -> impl Iterator<Item = RelationId> {
         self.references.iter().map(|(child, _)| *child).chain(self.followers.iter().copied())
     }
@@ -48,7 +49,8 @@ impl Definitions {
         Arc::new(Definitions { catalog, children, together })
     }
 
-    /// A catalog that another node has made out of this one. What has not changed stays the same also by pointer, by which those know it who use it.
+    /// Indexes a newer catalog received from another node. Unchanged tables keep their `Arc` from `before`, because
+    /// callers detect changes by pointer comparison.
     pub(crate) fn following(before: &Definitions, mut catalog: Catalog) -> Arc<Self> {
         for (id, table) in &mut catalog.tables {
             if let Some(known) = before.tables.get(id).filter(|known| *known == table) {
@@ -58,7 +60,8 @@ impl Definitions {
         Definitions::new(Arc::new(catalog))
     }
 
-    /// Whether the rows of a table's foreign key, by its position, lie in fragments that correspond to those of the rows that they refer to.
+    /// Returns true if the foreign key at the given position references only rows in the corresponding fragment of the
+    /// parent.
     pub(crate) fn lie_together(&self, child: &Table, foreign_key: usize) -> bool {
         self.together.contains(&(child.id, foreign_key))
     }

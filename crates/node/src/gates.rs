@@ -1,9 +1,12 @@
-//! Locks on whole tables: many writers of rows, or one change of the definition.
+//! Table locks: a table has either many row writers or one transaction that changes its definition.
 //!
-//! Invariants: a holder of [`TableLock::Exclusive`] has no other writer of the table beside it. Who waits to be exclusive holds up
-//! newcomers, so it is served in the end. Of two writers who both want to become exclusive, the second is refused (40P01): each would
-//! wait for the other for ever. Longer cycles, through row locks as well, are looked for while waiting (`deadlocks.rs`): every wait is
-//! registered, and whoever finds itself in a cycle ends it.
+//! Invariants:
+//!
+//! - A holder of [`TableLock::Exclusive`] is the table's only writer.
+//! - A waiter for an exclusive lock blocks new writers, so it cannot starve.
+//! - If two writers both try to upgrade, the second fails with 40P01, because they would deadlock.
+//! - Every wait is registered, so that waiters can detect longer cycles, including those through row locks
+//!   (`deadlocks.rs`). The waiter that finds itself in a cycle aborts.
 
 use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::TableLock;
@@ -15,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// How long a wait lasts before a cycle is looked for, and between one look and the next.
+/// Time that a wait lasts before the first deadlock check.
 const FIRST_LOOK: Duration = Duration::from_millis(50);
 const NEXT_LOOK: Duration = Duration::from_secs(1);
 
@@ -26,9 +29,9 @@ type Owner = u64;
 struct State {
     writers: Vec<Owner>,
     exclusive: Option<Owner>,
-    /// Waiters for exclusive.
+    /// Transactions waiting for an exclusive lock.
     waiting: Vec<Owner>,
-    /// One of the writers waits to become exclusive.
+    /// True if one of the writers is waiting to upgrade to an exclusive lock.
     upgrading: bool,
 }
 
@@ -38,25 +41,26 @@ struct Gate {
     changed: Notify,
 }
 
-/// What a transaction waits for.
+/// The lock that a transaction is waiting for.
 enum Wait {
     Table(Arc<Gate>, TableLock),
-    /// The right to change the catalog.
+    /// The catalog lock.
     Catalog,
 }
 
-/// All tables' gates. One entry for each table that was ever written by this process.
+/// The locks of all tables. Has one entry for each table that this process has written to.
 #[derive(Default)]
 pub(crate) struct Gates {
     gates: RwLock<HashMap<RelationId, Arc<Gate>>>,
     waits: Mutex<HashMap<Owner, Wait>>,
-    /// The last that got the right to change the catalog. When it has ended, it waits for nobody.
+    /// The last transaction to acquire the catalog lock. A stale value is harmless, because a finished transaction
+    /// waits for nothing.
     catalog: AtomicU64,
-    /// Held while a cycle is looked for.
+    /// Held during a deadlock check.
     pub(crate) looks: Mutex<()>,
 }
 
-/// A held lock; dropping it gives it back.
+/// A table lock that is released on drop.
 pub(crate) struct Held {
     gate: Arc<Gate>,
     owner: Owner,
@@ -64,12 +68,12 @@ pub(crate) struct Held {
     pub(crate) lock: TableLock,
 }
 
-/// Who wants a lock, and how.
+/// The parameters of a lock request.
 pub(crate) struct Request<'a> {
     pub(crate) owner: Owner,
-    /// Zero: wait for ever.
+    /// The lock timeout. Zero means no timeout.
     pub(crate) timeout: Duration,
-    /// Whether the owner waits for itself.
+    /// Returns true if the owner is deadlocked.
     pub(crate) deadlocked: &'a (dyn Fn() -> bool + Send + Sync),
 }
 
@@ -81,12 +85,12 @@ impl Gates {
         self.gates.write().entry(table).or_default().clone()
     }
 
-    /// Forgets the gates of dropped tables that nobody holds.
+    /// Removes the unused entries of dropped tables.
     pub(crate) fn retain(&self, exists: impl Fn(RelationId) -> bool) {
         self.gates.write().retain(|id, gate| exists(*id) || Arc::strong_count(gate) > 1);
     }
 
-    /// Takes a lock that the caller does not hold yet.
+    /// Acquires a lock that the caller does not hold yet.
     pub(crate) async fn lock(&self, table: RelationId, lock: TableLock, request: &Request<'_>) -> Result<Held> {
         let gate = self.gate(table);
         let owner = request.owner;
@@ -117,7 +121,7 @@ impl Gates {
         Ok(Held { gate, owner, table, lock })
     }
 
-    /// Makes a held lock exclusive.
+    /// Upgrades a held lock to exclusive mode.
     pub(crate) async fn upgrade(
         &self,
         held: &Mutex<Vec<Held>>,
@@ -130,7 +134,7 @@ impl Gates {
             let mut state = gate.state.lock();
             if state.upgrading {
                 return Err(deadlock(
-                    "Two transactions that have written to a table both want to change its definition.",
+                    "Two transactions that have written to a table are both trying to change its definition.",
                 ));
             }
             state.upgrading = true;
@@ -168,7 +172,7 @@ impl Gates {
             loop {
                 let changed = gate.changed.notified();
                 tokio::pin!(changed);
-                // Registered before looking, so no change is missed.
+                // Register for the notification before checking, so that no change is missed.
                 changed.as_mut().enable();
                 if enter(&mut gate.state.lock()) {
                     return;
@@ -179,7 +183,7 @@ impl Gates {
         watched(entered, request).await
     }
 
-    /// Takes the right to change the catalog.
+    /// Acquires the catalog lock.
     pub(crate) async fn lock_catalog<T>(&self, lock: impl Future<Output = T>, request: &Request<'_>) -> Result<T> {
         let _registered = self.register(request.owner, Wait::Catalog);
         let locked = watched(lock, request).await?;
@@ -187,7 +191,7 @@ impl Gates {
         Ok(locked)
     }
 
-    /// A transaction gives its wait up, as others see it.
+    /// Removes a transaction's wait from the wait-for graph.
     pub(crate) fn give_up(&self, owner: Owner) {
         self.waits.lock().remove(&owner);
     }
@@ -197,7 +201,7 @@ impl Gates {
         Registered(self, owner)
     }
 
-    /// Those for whom a transaction waits here.
+    /// Returns the transactions that block `owner` on a table or catalog lock.
     pub(crate) fn blockers(&self, owner: Owner) -> Vec<Owner> {
         let waits = self.waits.lock();
         let mut blockers = match waits.get(&owner) {
@@ -217,7 +221,7 @@ impl Gates {
     }
 }
 
-/// Waits for something, looking for a cycle now and then.
+/// Awaits `future`, with periodic deadlock checks and the request's timeout.
 async fn watched<T>(future: impl Future<Output = T>, request: &Request<'_>) -> Result<T> {
     tokio::pin!(future);
     let end = (!request.timeout.is_zero()).then(|| Instant::now() + request.timeout);
@@ -228,8 +232,8 @@ async fn watched<T>(future: impl Future<Output = T>, request: &Request<'_>) -> R
             return Ok(done);
         }
         if (request.deadlocked)() {
-            return Err(deadlock("This transaction and others wait for each other's locks on tables and rows.")
-                .hint("Run the transaction again."));
+            return Err(deadlock("This transaction and others are waiting for each other's table and row locks.")
+                .hint("Retry the transaction."));
         }
         if end.is_some_and(|end| Instant::now() >= end) {
             return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
@@ -242,7 +246,7 @@ fn deadlock(detail: &str) -> Error {
     Error::new(ErrorKind::Deadlock, "deadlock detected").detail(detail.to_owned())
 }
 
-/// Takes a wait out of the register, however it ends.
+/// Unregisters a wait on drop.
 struct Registered<'a>(&'a Gates, Owner);
 
 impl Drop for Registered<'_> {
@@ -251,7 +255,7 @@ impl Drop for Registered<'_> {
     }
 }
 
-/// Counts a waiter for exclusive, however its waiting ends.
+/// Removes a waiter for an exclusive lock from the queue on drop.
 struct Waiting<'a>(&'a Gate, Owner);
 
 impl Drop for Waiting<'_> {
@@ -321,7 +325,7 @@ mod tests {
             gates.lock(T, TableLock::Exclusive, &short(9)).await.map(|_| ()).map_err(|e| e.kind()),
             Err(ErrorKind::LockTimeout)
         );
-        // The waiter that gave up holds nobody up.
+        // A waiter that has timed out does not block new writers.
         let three = gates.lock(T, TableLock::Write, &short(3)).await?;
         drop((one, two, three));
         let exclusive = gates.lock(T, TableLock::Exclusive, &short(9)).await?;

@@ -17,7 +17,7 @@ pub(crate) struct Home {
 }
 
 impl Home {
-    /// A fresh branch for the node's own values, which shows what every node has committed there.
+    /// Begins a branch on the node's metadata that sees the commits of all nodes.
     pub(crate) async fn branch(&self) -> Result<Arc<dyn Branch>> {
         if let Some(term) = &self.term {
             term.links().caught_up().await?;
@@ -25,10 +25,11 @@ impl Home {
         self.site.begin(BranchOptions::default()).await
     }
 
-    /// The number of a node's run that is about to take part, durable before it is used. They are drawn one after the other.
+    /// Durably allocates the incarnation number for a node that is entering the term. Numbers are allocated
+    /// sequentially.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Any error from writing the metadata.
     pub(crate) async fn next_run(&self) -> Result<u32> {
         let branch = self.branch().await?;
         let run = draw_run(&*branch)?;
@@ -44,12 +45,12 @@ impl Journal for Home {
     }
 }
 
-/// The number of the next run, which is written into a branch.
+/// Allocates the next incarnation number and writes it to `branch`.
 ///
 /// # Errors
-/// `ProgramLimit`: there are no more; those of reading.
+/// `ProgramLimit` if the numbers are exhausted, or any error from reading the metadata.
 pub(crate) fn draw_run(branch: &dyn Branch) -> Result<u32> {
-    let before: u64 = persist::read(branch, "count of starts", persist::STARTS, 1)?.unwrap_or(0);
+    let before: u64 = persist::read(branch, "incarnation counter", persist::STARTS, 1)?.unwrap_or(0);
     persist::write(branch, persist::STARTS, 1, &(before + 1))?;
-    u32::try_from(before + 1).map_err(|_| Error::new(ErrorKind::ProgramLimit, "the node was started too often"))
+    u32::try_from(before + 1).map_err(|_| Error::new(ErrorKind::ProgramLimit, "node incarnation numbers are exhausted"))
 }

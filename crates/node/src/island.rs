@@ -1,12 +1,21 @@
-//! Disconnected operation: what a node does that reaches no majority of the others.
+//! Minority mode: operation of a node that cannot reach a majority of the cluster.
 //!
-//! It is an island, and goes on with the fragments of which it has the only copy that serves: nobody else reads or writes them meanwhile. It goes on with its copies of leaderless tables too. The rest is refused: fragments that
-//! it does not reach; those of which it has one copy among others, as these may go on without it; and what concerns all nodes, that is the catalog and the positions of sequences.
+//! The node keeps serving the fragments of which it has the only serving replica, because no other node can read or
+//! write them. It also serves its replicas of leaderless tables. It rejects access to everything else:
 //!
-//! Invariants: an island knows the catalog that was in force when its node's part in the last term ended, as it had a share in it to the end. It has its sites for itself, and
-//! no other node has used them since then. What is in doubt there stays so, and fragments that it concerns are not shown.
+//! - Fragments on unreachable nodes.
+//! - Fragments that also have replicas on other nodes, which may continue without this one.
+//! - Changes to cluster-wide state, that is, the catalog and sequence positions.
 //!
-//! (For files: Kistler, Satyanarayanan, *Disconnected Operation in the Coda File System*, TOCS 10(1), 1992.)
+//! Invariants:
+//!
+//! - The node has the catalog that was current when it left its last term, because it held a shared catalog lock until
+//!   then.
+//! - The node has exclusive use of its sites, and no other node has used them since.
+//! - In-doubt transactions stay in doubt, and the fragments that they affect are not served.
+//!
+//! See Kistler and Satyanarayanan, *Disconnected Operation in the Coda File System*, TOCS 10(1), 1992, for the same
+//! idea applied to files.
 
 use atoll_macros::dyn_async;
 use atoll_model::{
@@ -18,13 +27,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Where fragments are said to be that lie here, and that an island must not show all the same.
+/// Placeholder site for local fragments that must not be served in minority mode.
 const WITHHELD: SiteId = SiteId(u32::MAX);
 
-/// All that an island does not reach, as one participant.
+/// Placeholder participant for all unreachable sites.
 const AWAY: ParticipantId = ParticipantId(u32::MAX);
 
-/// What a node knows when its part in a term is over: enough to go on as an island.
+/// The state that a node retains when it leaves a term, so that it can continue in minority mode.
 #[derive(Clone, Debug)]
 pub struct Remains {
     pub(crate) me: Incarnation,
@@ -37,17 +46,18 @@ pub struct Remains {
 }
 
 impl Remains {
-    /// The term.
+    /// Returns the epoch of the term.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// From when on others may have gone on in the term without this node; `None`: it has led the term, so they have not.
+    /// Returns the time from which other nodes may have continued the term without this one. `None` if this node was
+    /// the coordinator, in which case they cannot have.
     pub fn since(&self) -> Option<Instant> {
         self.since
     }
 
-    /// Fragments in which something is in doubt are not to be shown.
+    /// Excludes fragments that have in-doubt transactions from being served.
     pub fn without(self, unsettled: BTreeSet<FragmentId>) -> Remains {
         Remains { unsettled, ..self }
     }
@@ -62,12 +72,12 @@ impl Remains {
         has && !has_heirs && !self.unsettled.contains(&fragment.id)
     }
 
-    /// How many fragments are served.
+    /// Returns the number of fragments served.
     pub fn served(&self) -> usize {
         self.catalog.tables.values().map(|t| t.fragments.iter().filter(|f| self.serves(t, f)).count()).sum()
     }
 
-    /// The catalog, in which what is not served lies elsewhere.
+    /// Returns the catalog with all unserved fragments assigned to unreachable sites.
     pub(crate) fn reduced(&self) -> Catalog {
         let mut catalog = (*self.catalog).clone();
         for table in catalog.tables.values_mut() {
@@ -97,22 +107,25 @@ impl Remains {
 pub(crate) fn without_majority() -> Error {
     Error::new(
         ErrorKind::CannotConnectNow,
-        "this node reaches no majority of the cluster's nodes, without which neither the catalog nor sequences change",
+        "cannot change the catalog or sequences while this node reaches no majority of the cluster",
     )
-    .hint("\"atoll status\" shows who is there. Meanwhile rows can be read and written that lie at this node alone.")
+    .hint(
+        "Run \"atoll status\" to see which nodes are reachable. Rows that are stored only on this node can still be \
+read and written.",
+    )
 }
 
-/// A site that an island does not reach.
+/// Returns a stand-in for a site that is unreachable in minority mode.
 pub fn away(site: &Definition) -> Arc<dyn Site> {
     Arc::new(Away(Some(site.clone())))
 }
 
-/// Where an island would have what all nodes agree on.
+/// Returns a stand-in for the store of cluster-wide state, which is unavailable in minority mode.
 pub fn home() -> Arc<dyn Site> {
     Arc::new(Away(None))
 }
 
-/// A site, or the home of what all nodes agree on.
+/// An unreachable site, or the unavailable store of cluster-wide state. All operations fail.
 #[derive(Debug)]
 struct Away(Option<Definition>);
 
@@ -121,12 +134,15 @@ impl Away {
         let Some(site) = &self.0 else { return without_majority() };
         let (message, detail) = if site.id == WITHHELD {
             (
-                "a fragment cannot be shown now".to_owned(),
-                "A transaction that has changed it is in doubt, or it is being moved.",
+                "fragment is temporarily unavailable".to_owned(),
+                "A transaction that changed the fragment is in doubt, or the fragment is being moved.",
             )
         } else {
             let message = format!("site \"{}\" cannot be reached", site.name);
-            (message, "This node reaches no majority of the cluster's nodes, and serves only what lies at it alone.")
+            (
+                message,
+                "This node reaches no majority of the cluster, so it serves only data that is stored solely on this node.",
+            )
         };
         Error::new(ErrorKind::SiteUnavailable, message).detail(detail)
     }

@@ -1,10 +1,12 @@
-//! From a process by itself to a node of a cluster.
+//! Conversion of a standalone server to a cluster node.
 //!
-//! In a cluster the node's own values (the catalog, decisions, positions of sequences) are replicated among all nodes, and no longer kept with the
-//! embedded sites. Whoever founds a cluster takes them along; whoever joins one brings none.
+//! In a cluster, the node's metadata (the catalog, commit decisions and sequence positions) is replicated among all
+//! nodes instead of being stored with the embedded sites. The node that creates a cluster contributes its metadata. A
+//! node that joins contributes none.
 //!
-//! Invariant: a data directory that belongs to a cluster has a mark, durable before it founds or joins it, and [`crate::Node::open`] refuses to
-//! serve it as a database by itself: its catalog would be that of the day on which the cluster was founded.
+//! Invariant: a data directory is durably marked as a cluster member before it creates or joins a cluster.
+//! [`crate::Node::open`] does not serve a marked directory as a standalone server, because its local catalog dates from
+//! the creation of the cluster.
 
 use crate::persist::{self, CATALOG, CLUSTER, MEMBER};
 use atoll_model::{
@@ -15,24 +17,24 @@ use std::sync::Arc;
 
 const FORMAT: u32 = 1;
 
-/// What a cluster begins with.
+/// The initial state of a new cluster.
 #[derive(Clone, Debug)]
 pub struct Founding {
-    /// Its id: the one that the process has had until now, which names of prepared transactions at other servers carry.
+    /// The cluster ID. The server keeps its existing ID, because the names of its prepared transactions on external
+    /// databases contain it.
     pub cluster: ClusterId,
-    /// Keys and values that are to be replicated.
+    /// The metadata to replicate, as keys and values.
     pub values: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// What a process by itself, or a fresh one, takes along when it founds a cluster as this node. Its embedded sites are at this node from then on.
-/// Changes nothing.
+/// Returns the initial state of a cluster that this server creates as `node`. The server's embedded sites are assigned
+/// to that node. Writes nothing.
 ///
 /// # Errors
-/// Those of reading.
+/// Any error from reading the metadata.
 pub async fn founding(own: &dyn Site, node: NodeId) -> Result<Founding> {
     let branch = own.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
-    let cluster =
-        persist::read(&*branch, "id of the cluster", CLUSTER, 1)?.unwrap_or_else(|| ClusterId(rand::random()));
+    let cluster = persist::read(&*branch, "cluster ID", CLUSTER, 1)?.unwrap_or_else(|| ClusterId(rand::random()));
     let catalog = placed(persist::catalog(&*branch)?.unwrap_or_else(Catalog::initial), node);
     let mut values = persist::all(&*branch)?;
     values.retain(|(key, _)| ![CATALOG, CLUSTER, MEMBER].contains(&key.as_slice()));
@@ -49,23 +51,30 @@ pub fn catalog(value: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> Result<Option<Ca
     value(CATALOG).map(|stored| persist::decode("catalog", CATALOG_FORMAT, &stored)).transpose()
 }
 
-/// Makes sure that a directory has no database of its own that joining a cluster would hide.
+/// Checks that a data directory has no database that joining a cluster would hide.
 ///
 /// # Errors
-/// `NotInPrerequisiteState`: it has one; those of reading.
+/// `NotInPrerequisiteState` if it has one, or any error from reading the metadata.
 pub async fn check_fresh(own: &dyn Site) -> Result<()> {
     let branch = own.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
     if persist::catalog(&*branch)?.is_none() {
         return Ok(());
     }
-    Err(Error::new(ErrorKind::NotInPrerequisiteState, "the data directory has a database of its own, which cannot join a cluster")
-        .hint("Start with an empty --data directory, or found the cluster from this one: start it without --join and --spare, and have the others join it."))
+    Err(Error::new(
+        ErrorKind::NotInPrerequisiteState,
+        "cannot join a cluster with a data directory that already contains a database",
+    )
+    .hint(
+        "Start with an empty --data directory. Or create the cluster from this one: start it without --join and \
+--spare, and let the other nodes join it.",
+    ))
 }
 
-/// Marks a directory as that of a node of a cluster, which is about to found it, or to join it, or `has_entered`.
+/// Marks a data directory as belonging to a cluster node. `has_entered` is false while the node is still creating or
+/// joining the cluster.
 ///
 /// # Errors
-/// Those of writing.
+/// Any error from writing the marker.
 pub async fn mark(own: &dyn Site, has_entered: bool) -> Result<()> {
     let branch = own.begin(BranchOptions::default()).await?;
     persist::write(&*branch, MEMBER, FORMAT, &has_entered)?;
@@ -73,24 +82,25 @@ pub async fn mark(own: &dyn Site, has_entered: bool) -> Result<()> {
     branch.commit().await.map(|_| ())
 }
 
-/// Whether nothing is left to do for a node to be a full member. It can be stopped after it has got the catalog, and before it gets its vote.
+/// Returns true unless the node has yet to become a full member. A joining node can be stopped after it has received
+/// the catalog and before it becomes a voter.
 ///
 /// # Errors
-/// Those of reading.
+/// Any error from reading the marker.
 pub async fn has_entered(own: &dyn Site) -> Result<bool> {
     let branch = own.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
-    Ok(persist::read(&*branch, "mark of a node", MEMBER, FORMAT)?.unwrap_or(true))
+    Ok(persist::read(&*branch, "cluster membership marker", MEMBER, FORMAT)?.unwrap_or(true))
 }
 
 pub(crate) fn refuse_member(branch: &dyn Branch) -> Result<()> {
-    if persist::read::<bool>(branch, "mark of a node", MEMBER, FORMAT)?.is_none() {
+    if persist::read::<bool>(branch, "cluster membership marker", MEMBER, FORMAT)?.is_none() {
         return Ok(());
     }
     Err(Error::new(ErrorKind::NotInPrerequisiteState, "the data directory belongs to a node of a cluster")
-        .hint("Start it with the --node-id and the --cluster-addr that it had."))
+        .hint("Start it with the same --node-id and --cluster-addr as before."))
 }
 
-/// A catalog whose embedded sites are at a node.
+/// Assigns the catalog's embedded sites to `node`, unless they already have a node.
 fn placed(mut catalog: Catalog, node: NodeId) -> Catalog {
     for site in catalog.sites.values_mut().filter(|site| site.engine == SiteEngine::Embedded && site.node().is_none()) {
         Arc::make_mut(site).options.insert(Definition::NODE.to_owned(), node.to_string());

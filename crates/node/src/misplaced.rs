@@ -1,7 +1,8 @@
-//! Rows of a copy that do not belong to its fragment: found by the site, where it can tell, and otherwise row by row.
+//! Finds the rows of a replica that do not belong to its fragment. The site finds them if it can. Otherwise they are
+//! checked row by row.
 //!
-//! Invariant: what belongs to a fragment is said by the table's definition alone, and for rows that lie with a parent's by where the
-//! parent's row is, in the same view.
+//! Invariant: a row's fragment is determined only by the table's definition and, for derived tables, by the location of
+//! the parent row in the same snapshot.
 
 use crate::rows::columns_of;
 use atoll_model::{Error, FragmentBounds, Result, Value};
@@ -12,19 +13,20 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Parents' rows asked for at once: a site that answers in turn is not waited for each time.
+/// Number of concurrent parent lookups, which pipelines the requests to the site.
 const AT_ONCE: usize = 32;
 
-/// Values of parents that are kept in mind at most; beyond, all are forgotten and asked for anew.
+/// Maximum number of cached parent lookups. The cache is cleared when it is full.
 const MAX_KNOWN: usize = 100_000;
 
-/// A copy of the parent's fragment with which a fragment's rows lie.
+/// A replica of the parent fragment with which a derived fragment is co-located.
 pub(crate) struct Parent {
     pub(crate) at: Replica,
     pub(crate) branch: Arc<dyn Branch>,
 }
 
-/// The rows of a copy that do not belong to it. `parent`: for fragments that follow from where a parent's row is.
+/// Returns the rows of a replica that do not belong to its fragment. `parent` is required for fragments that are
+/// derived from the location of a parent row.
 pub(crate) async fn misplaced_at(
     copy: &Replica,
     branch: &dyn Branch,
@@ -39,12 +41,14 @@ pub(crate) async fn misplaced_at(
 
 async fn by_row(copy: &Replica, branch: &dyn Branch, parent: Option<Parent>) -> Result<Option<Misplaced>> {
     let table = &copy.table;
-    let lost = || Error::internal(format!("table \"{}\" has lost fragment {}", table.name, copy.fragment));
+    let lost = || Error::internal(format!("table \"{}\" has no fragment {}", table.name, copy.fragment));
     let at = table.fragment_position(copy.fragment).ok_or_else(lost)?;
     let mut with_parent = match (&table.fragments[at].bounds, parent) {
         (FragmentBounds::All, _) => return Ok(None),
         (FragmentBounds::Derived(_), Some(parent)) => Some(WithParent { parent, known: HashMap::new() }),
-        (FragmentBounds::Derived(_), None) => return Err(Error::internal("rows that lie with a parent's, without it")),
+        (FragmentBounds::Derived(_), None) => {
+            return Err(Error::internal("a derived fragment cannot be checked without its parent"));
+        }
         _ => None,
     };
     let (key, place) = (table.key_positions(), table.placing_positions());
@@ -69,10 +73,10 @@ async fn by_row(copy: &Replica, branch: &dyn Branch, parent: Option<Parent>) -> 
     Ok(found)
 }
 
-/// Which values have a parent's row in the fragment.
+/// Determines which values have a parent row in the fragment.
 struct WithParent {
     parent: Parent,
-    /// By the value's canonical text.
+    /// Cached results, keyed by the value's canonical text.
     known: HashMap<Vec<u8>, bool>,
 }
 
@@ -84,7 +88,7 @@ impl WithParent {
         name
     }
 
-    /// Asks for those that are not known.
+    /// Looks up the values that are not cached.
     async fn look_up(&mut self, copy: &Replica, values: impl Iterator<Item = &Value>) -> Result<()> {
         if self.known.len() >= MAX_KNOWN {
             self.known.clear();

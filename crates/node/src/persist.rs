@@ -1,7 +1,8 @@
-//! The node's own durable values: the catalog, the fragments to be purged, positions of sequences, the count of starts, the
-//! cluster's id, decisions to commit, rosters of replica groups.
+//! The node's durable metadata: the catalog, the fragments to purge, sequence positions, the incarnation counter, the
+//! cluster ID, commit decisions and the rosters of replica groups.
 //!
-//! Form of a value: a magic number, the format's version, a CRC-32 of what follows, JSON. A newer version is refused, never guessed at.
+//! Each value consists of a magic number, a format version, a CRC-32 of the payload, and a JSON payload. A value with a
+//! newer version is rejected.
 
 use atoll_model::{CATALOG_FORMAT, Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
 use atoll_ports::site::{Branch, Meta};
@@ -13,46 +14,46 @@ pub(crate) const CATALOG: &[u8] = b"catalog";
 pub(crate) const PURGES: &[u8] = b"purges";
 pub(crate) const STARTS: &[u8] = b"starts";
 pub(crate) const CLUSTER: &[u8] = b"cluster";
-/// Whether the process is a node of a cluster; only with its embedded sites.
+/// Key of the cluster membership marker. It is stored only locally, with the embedded sites.
 pub(crate) const MEMBER: &[u8] = b"member";
-/// What the keys of decisions begin with.
+/// Key prefix of commit decisions.
 pub(crate) const DECISIONS: &[u8] = b"decision/";
 
-/// What the keys of copies that are being built begin with.
+/// Key prefix of backfill checkpoints.
 pub(crate) const COURSES: &[u8] = b"copy/";
 
-/// What the keys of ended transactions begin with.
+/// Key prefix of the transaction history.
 pub(crate) const HISTORY: &[u8] = b"history/";
 
 const MAGIC: &[u8; 4] = b"ATOL";
 const HEADER: usize = 12;
 
-/// A copy of a fragment that no catalog names any more.
+/// A replica that is no longer in the catalog and must be purged.
 pub(crate) type Purge = (SiteId, FragmentId);
 
-/// The key of a sequence's position.
+/// Returns the key of a sequence's position.
 pub(crate) fn sequence(id: RelationId) -> Vec<u8> {
     format!("sequence/{id}").into_bytes()
 }
 
-/// The key of how far a copy is that is being built.
+/// Returns the key of a backfill checkpoint.
 pub(crate) fn course(site: SiteId, fragment: FragmentId) -> Vec<u8> {
     [COURSES, format!("{fragment}/{site}").as_bytes()].concat()
 }
 
-/// The key of the roster of a replica group.
+/// Returns the key of a replica group's roster.
 pub(crate) fn group(group: SiteId) -> Vec<u8> {
     format!("group/{group}").into_bytes()
 }
 
-/// The key of a decision to commit.
+/// Returns the key of a commit decision.
 pub(crate) fn decision(transaction: &TransactionId) -> Vec<u8> {
     [DECISIONS, transaction.to_string().as_bytes()].concat()
 }
 
 pub(crate) fn encode(format: u32, value: &impl Serialize) -> Result<Vec<u8>> {
-    let json = serde_json::to_vec(value)
-        .map_err(|e| Error::internal(format!("a value of the node cannot be written: {e}")))?;
+    let json =
+        serde_json::to_vec(value).map_err(|e| Error::internal(format!("could not encode node metadata: {e}")))?;
     let mut out = Vec::with_capacity(HEADER + json.len());
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&format.to_le_bytes());
@@ -68,13 +69,13 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &str, format: u32, bytes: &[u8])
     };
     let word = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
     if &header[..4] != MAGIC {
-        return Err(damaged("it does not begin as it should"));
+        return Err(damaged("it has an invalid magic number"));
     }
     let written = word(4);
     if written > format {
         return Err(Error::new(
             ErrorKind::NotSupported,
-            format!("the stored {what} has format {written}, this version of Atoll reads formats up to {format}"),
+            format!("the stored {what} has format {written}, but this version of Atoll reads formats up to {format}"),
         )
         .hint("Start the version of Atoll that wrote this data directory, or a newer one."));
     }
@@ -84,12 +85,12 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &str, format: u32, bytes: &[u8])
     serde_json::from_slice(json).map_err(|e| damaged(&e.to_string()))
 }
 
-/// Reads one of the node's values.
+/// Reads a metadata value.
 pub(crate) fn read<T: DeserializeOwned>(branch: &dyn Branch, what: &str, key: &[u8], format: u32) -> Result<Option<T>> {
     meta(branch)?.get(key)?.map(|bytes| decode(what, format, &bytes)).transpose()
 }
 
-/// The catalog, if one is stored.
+/// Reads the catalog, if one is stored.
 pub(crate) fn catalog(branch: &dyn Branch) -> Result<Option<Catalog>> {
     read(branch, "catalog", CATALOG, CATALOG_FORMAT)
 }
@@ -102,41 +103,41 @@ pub(crate) fn purges(branch: &dyn Branch) -> Result<Vec<Purge>> {
     Ok(read(branch, "list of dropped fragments", PURGES, PURGES_FORMAT)?.unwrap_or_default())
 }
 
-/// Reads all values whose keys begin so.
+/// Reads all values whose keys start with `prefix`.
 pub(crate) fn list<T: DeserializeOwned>(branch: &dyn Branch, what: &str, prefix: &[u8], format: u32) -> Result<Vec<T>> {
     meta(branch)?.list(prefix)?.iter().map(|(_, bytes)| decode(what, format, bytes)).collect()
 }
 
-/// All values, as they are stored.
+/// Returns all keys and their encoded values.
 pub(crate) fn all(branch: &dyn Branch) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
     meta(branch)?.list(b"")
 }
 
-/// The keys of all values that begin so.
+/// Returns all keys that start with `prefix`.
 pub(crate) fn keys(branch: &dyn Branch, prefix: &[u8]) -> Result<Vec<Vec<u8>>> {
     Ok(meta(branch)?.list(prefix)?.into_iter().map(|(key, _)| key).collect())
 }
 
-/// Has the branch's commit wait for the disk.
+/// Makes the branch's commit wait for the flush to disk.
 pub(crate) fn require_durable(branch: &dyn Branch) -> Result<()> {
     meta(branch)?.require_durable();
     Ok(())
 }
 
-/// Writes one of the node's values.
+/// Writes a metadata value.
 pub(crate) fn write(branch: &dyn Branch, key: &[u8], format: u32, value: &impl Serialize) -> Result<()> {
     meta(branch)?.put(key, Some(encode(format, value)?));
     Ok(())
 }
 
-/// Removes one of the node's values.
+/// Deletes a metadata value.
 pub(crate) fn remove(branch: &dyn Branch, key: &[u8]) -> Result<()> {
     meta(branch)?.put(key, None);
     Ok(())
 }
 
 fn meta(branch: &dyn Branch) -> Result<&dyn Meta> {
-    branch.meta().ok_or_else(|| Error::internal("the node's values are kept at its home, which this branch is not at"))
+    branch.meta().ok_or_else(|| Error::internal("node metadata is accessible only through a branch on the home site"))
 }
 
 #[cfg(test)]
@@ -144,7 +145,8 @@ mod tests {
     use super::*;
     use atoll_model::{Column, SqlType};
 
-    /// A data directory from before times had digits of a second opens, and one that uses none of them is written as it was.
+    /// A catalog from before time types had a precision can be read, and a column without a precision is written in the
+    /// old form.
     #[test]
     fn columns_from_before_times_had_digits() -> Result<()> {
         let stored = |ty: serde_json::Value| {

@@ -20,13 +20,13 @@ pub(crate) fn initial(node: &NodeContext) {
     fit_admission(node, &definitions);
 }
 
-/// Makes a committed catalog the one in force.
+/// Makes a committed catalog the current one.
 pub(crate) fn committed(node: &NodeContext, definitions: Arc<Definitions>, dropped: Vec<Purge>) {
     replicate(node, &definitions.catalog);
     node.catalog.current.store(definitions.clone());
     for site in definitions.sites.values() {
         if let Err(error) = node.sites.follow(site) {
-            tracing::error!(site = site.name, %error, "an altered site could not be opened; it is reached as before");
+            tracing::error!(site = site.name, %error, "could not open an altered site; keeping its previous connection options");
         }
     }
     node.sites.ownership.follow(&definitions.catalog);
@@ -43,7 +43,7 @@ pub(crate) fn committed(node: &NodeContext, definitions: Arc<Definitions>, dropp
     notify_observers(node);
 }
 
-/// Another node has changed the catalog.
+/// Applies a catalog change made by another node.
 pub(crate) fn received(node: &NodeContext, catalog: Catalog, dropped: Vec<Purge>) {
     let before = node.catalog.current.load_full();
     if catalog.version <= before.version {
@@ -54,7 +54,7 @@ pub(crate) fn received(node: &NodeContext, catalog: Catalog, dropped: Vec<Purge>
     }
     for site in catalog.sites.values() {
         if let Err(error) = node.sites.ensure(site) {
-            tracing::error!(site = site.name, %error, "a site that another node has made could not be opened");
+            tracing::error!(site = site.name, %error, "could not open a site created by another node");
         }
     }
     committed(node, Definitions::following(&before, catalog), dropped);
@@ -66,7 +66,8 @@ pub(crate) fn notify_observers(node: &NodeContext) {
     }
 }
 
-/// An island's catalog hides what it does not serve: copies follow each other by the real one.
+/// Passes the catalog to the replicator, except in minority mode. That catalog hides unserved fragments, and
+/// replication needs the real one.
 fn replicate(node: &NodeContext, catalog: &Arc<Catalog>) {
     if let Some(replicator) = node.replicator.as_ref().filter(|_| node.role.island.is_none()) {
         replicator.follow(catalog);
@@ -79,7 +80,7 @@ fn fit_admission(node: &NodeContext, definitions: &Definitions) {
     node.admission.fit(used.into_iter().filter_map(|id| node.sites.get(id).ok().map(|open| open.site)));
 }
 
-/// Has the groups be what a committed catalog says.
+/// Starts or updates the group drivers to match a committed catalog.
 fn drive_groups(node: &NodeContext, catalog: &Arc<Catalog>) {
     let setting = Setting {
         sites: Arc::downgrade(&node.sites) as Weak<dyn MemberSites>,

@@ -1,7 +1,7 @@
-//! Removing the rows of fragments that no catalog names any more, once nobody can read them.
+//! Purges the rows of replicas that are no longer in the catalog, once no transaction can read them.
 //!
-//! Invariant: a fragment's copy is in the durable list from the commit that drops it until its rows are gone, so a crash leaks nothing;
-//! ids are never reused, so purging twice is harmless.
+//! Invariant: a replica stays in the durable list from the commit that drops it until its rows are deleted, so a crash
+//! leaks nothing. IDs are never reused, so purging twice is harmless.
 
 use crate::catalog::Pending;
 use crate::context::NodeContext;
@@ -13,28 +13,28 @@ use futures::future::try_join_all;
 use std::sync::Weak;
 use std::time::Duration;
 
-/// How often it is looked whether older transactions have ended.
+/// Interval between checks for whether older transactions have ended.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Works the list off until the node is gone.
+/// Processes the purge list until the node is dropped.
 pub(crate) async fn run(node: Weak<NodeContext>) {
     loop {
         tokio::time::sleep(PERIOD).await;
         let Some(node) = node.upgrade() else { return };
         match once(&node).await {
-            // The coordinator that follows has the list.
+            // The next coordinator reloads the list.
             Err(error) if error.kind() == CoordinatorChanged => {}
-            // Whoever uses the site tells that it is down; a node that starts or stops is no trouble.
+            // Users of a site already report that it is down, and a node that is starting or stopping is not a problem.
             Err(error) if matches!(error.kind(), SiteUnavailable | CannotConnectNow | AdminShutdown) => {
-                tracing::debug!(%error, "dropped fragments wait for a site or a node");
+                tracing::debug!(%error, "purge of dropped fragments is waiting for a site or node");
             }
-            Err(error) => tracing::warn!(%error, "dropped fragments could not be purged; trying again later"),
+            Err(error) => tracing::warn!(%error, "could not purge dropped fragments; retrying later"),
             Ok(()) => {}
         }
     }
 }
 
-/// Purges what can be purged now.
+/// Purges the replicas that no transaction can read any more.
 pub(crate) async fn once(node: &NodeContext) -> Result<()> {
     let oldest = node.active.oldest().unwrap_or(u64::MAX);
     let mut ready: Vec<Pending> = node.catalog.purges.lock().iter().filter(|p| p.boundary <= oldest).copied().collect();
@@ -48,7 +48,7 @@ pub(crate) async fn once(node: &NodeContext) -> Result<()> {
     }
     let (mut done, mut outcome) = (vec![], Ok(()));
     for (site, fragment) in ready.into_iter().map(|pending| pending.purge) {
-        // A site that is down does not keep the others' from being purged.
+        // A site that is down does not prevent purging on the other sites.
         let purged = async { node.sites.ensure_dropped(site)?.purge(fragment).await };
         match purged.await {
             Ok(()) => done.push((site, fragment)),
@@ -58,7 +58,7 @@ pub(crate) async fn once(node: &NodeContext) -> Result<()> {
     if done.is_empty() {
         return outcome;
     }
-    // The list has one writer at a time: who holds the DDL lock.
+    // The catalog lock serializes writers of the list.
     let _ddl = node.catalog.lock().await?;
     let branch = node.home.branch().await?;
     let mut stored = persist::purges(&*branch)?;

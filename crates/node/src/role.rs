@@ -17,12 +17,13 @@ pub(crate) struct ClusterRole {
 }
 
 impl ClusterRole {
-    /// Whether this node sees to what is seen to once for all: copies that are built, what was dropped, sequences.
+    /// Returns true if this node is the coordinator or a standalone server. It then runs the cluster-wide tasks:
+    /// replica backfill, purging dropped fragments, and sequence allocation.
     pub(crate) fn leads(&self) -> bool {
         self.follows().is_none()
     }
 
-    /// The term, if another node leads it.
+    /// Returns the term if another node is its coordinator.
     pub(crate) fn follows(&self) -> Option<&Arc<Term>> {
         self.term.as_ref().filter(|term| !term.leads())
     }
@@ -40,23 +41,24 @@ impl ClusterRole {
         self.leads() && self.island.is_none()
     }
 
-    /// Makes sure that what was just read is what others had not changed without this node.
+    /// Checks that this node's lease is still valid. Call it after a read: if the lease has expired, the result may be
+    /// stale.
     ///
     /// # Errors
-    /// `CoordinatorChanged`.
+    /// `CoordinatorChanged` if the lease has expired.
     pub(crate) fn check_term(&self) -> Result<()> {
         self.term.as_ref().map_or(Ok(()), |term| term.check())
     }
 
-    /// Whether something can be changed that concerns all nodes.
+    /// Checks that cluster-wide state can be changed.
     ///
     /// # Errors
-    /// `CannotConnectNow`: not by an island.
+    /// `CannotConnectNow` in minority mode.
     pub(crate) fn check_majority(&self) -> Result<()> {
         if self.island.is_some() { Err(without_majority()) } else { Ok(()) }
     }
 
-    /// What all nodes answer to a question, those that do not answer left out.
+    /// Appends the other nodes' responses to a request to `local`, skipping nodes that do not respond.
     pub(crate) async fn with_others<T: DeserializeOwned>(&self, mut own: Vec<T>, question: &Question) -> Vec<T> {
         if let Some(term) = &self.term {
             let asked = term.others().into_iter().map(|who| term.ask::<Vec<T>>(who.node, question));

@@ -1,6 +1,8 @@
-//! Which copies of a fragment a transaction reads, locks and writes: the one place that decides by a table's protocol.
+//! Determines which replicas of a fragment a transaction reads, locks and writes. This is the only place that depends
+//! on a table's replication protocol.
 //!
-//! Invariant: whoever writes a row meets everybody who has locked it, at the copy that stands for all; of a leaderless table, at the copy where it writes.
+//! Invariant: a writer conflicts with every holder of the row's lock on the first replica. For a leaderless table, this
+//! holds only on the replica to which it writes.
 
 use atoll_model::{Building, Error, ErrorKind, Fragment, Replication, Result, SiteId, Table};
 use atoll_ports::site::Replica;
@@ -9,41 +11,43 @@ use std::sync::Arc;
 
 static NONE: BTreeMap<SiteId, Building> = BTreeMap::new();
 
-/// The copies of one fragment, by what a transaction does there.
+/// The replicas of one fragment, grouped by how a transaction uses them.
 #[derive(Clone, Copy)]
 pub(crate) struct Route<'a> {
-    /// Any one of these answers a read.
+    /// Any one of these can serve a read.
     pub(crate) reads: &'a [SiteId],
-    /// Rows are locked at each of these, in this order. The first one's locks and unique entries stand for all.
+    /// Rows are locked on each of these, in this order. The locks and unique index entries of the first represent all
+    /// replicas.
     pub(crate) locks: &'a [SiteId],
-    /// Changes go to each of these, and the commit waits for all of them.
+    /// Changes are applied to each of these, and the commit waits for all of them.
     pub(crate) writes: &'a [SiteId],
-    /// These are being built: they get row images after the others.
+    /// Replicas under backfill, which receive row images after the others are written.
     pub(crate) images: &'a BTreeMap<SiteId, Building>,
-    /// None of them has all rows.
+    /// True if no replica has all rows.
     pub(crate) is_lost: bool,
 }
 
 impl<'a> Route<'a> {
-    /// That of the fragment at a position, if the table has one there.
+    /// Returns the route for the fragment at position `at`, if it exists.
     pub(crate) fn of(table: &'a Table, at: usize) -> Option<Route<'a>> {
         let Fragment { replicas, joining, lost, .. } = table.fragments.get(at)?;
         let images = match table.replication {
-            // A replica group is one copy: its quorums are behind the port.
+            // A replica group counts as one replica, because its site handles the quorum.
             Replication::All | Replication::Quorum => joining,
-            // Joining copies follow by themselves. Rows go to [one](Route::at) copy, definitions to all.
+            // Joining replicas catch up through replication. Rows go to [one](Route::at) replica, and definitions go to
+            // all.
             Replication::Leaderless(_) => &NONE,
         };
         Some(Route { reads: replicas, locks: replicas, writes: replicas, images, is_lost: *lost })
     }
 
-    /// The route by one of the copies alone.
+    /// Restricts the route to a single replica.
     pub(crate) fn at(self, site: SiteId) -> Route<'a> {
         let one = self.writes.iter().find(|copy| **copy == site).map_or(&[][..], std::slice::from_ref);
         Route { reads: one, locks: one, writes: one, ..self }
     }
 
-    /// The copy that is all there is to write, if there is such a one.
+    /// Returns the replica to write if there is exactly one and no backfill is in progress.
     pub(crate) fn only(&self) -> Option<SiteId> {
         match self.writes {
             [only] if self.images.is_empty() => Some(*only),
@@ -62,13 +66,13 @@ pub(crate) fn of_fragment(table: &Table, at: usize) -> Result<Route<'_>> {
     Route::of(table, at).ok_or_else(|| no_fragment(table, at))
 }
 
-/// The copy whose locks and unique entries stand for all copies.
+/// Returns the replica whose locks and unique index entries represent all replicas of the fragment.
 pub(crate) fn first_replica(table: &Arc<Table>, at: usize) -> Result<Replica> {
     let site = of_fragment(table, at)?.locks.first().ok_or_else(|| no_fragment(table, at))?;
     replica(table, at, *site)
 }
 
 pub(crate) fn no_fragment(table: &Table, at: usize) -> Error {
-    Error::new(ErrorKind::SerializationFailure, format!("table \"{}\" has no fragment {at} any more", table.name))
-        .hint("Its definition has changed: run the transaction again.")
+    Error::new(ErrorKind::SerializationFailure, format!("table \"{}\" no longer has fragment {at}", table.name))
+        .hint("The table's definition has changed. Retry the transaction.")
 }

@@ -11,11 +11,11 @@ use std::cmp::Ordering;
 use std::fmt::Write as _;
 use std::ops::Bound;
 
-/// The rows of a batch, whose columns are of these types.
+/// Converts a batch whose columns have the given types to rows.
 pub(crate) fn of_batch(batch: &RecordBatch, types: &[&SqlType]) -> Result<Vec<Row>> {
     for (column, ty) in batch.columns().iter().zip(types) {
         if *column.data_type() != ty.arrow() {
-            return Err(Error::internal(format!("a site gave {} for {ty}", column.data_type())));
+            return Err(Error::internal(format!("a site returned {} for a column of type {ty}", column.data_type())));
         }
     }
     (0..batch.num_rows())
@@ -23,29 +23,29 @@ pub(crate) fn of_batch(batch: &RecordBatch, types: &[&SqlType]) -> Result<Vec<Ro
         .collect()
 }
 
-/// The order of keys, or of other values of an index: there are no NULLs, and values of a column are of one type.
+/// Compares two keys or index values. They must not contain NULLs, and corresponding values must have the same type.
 pub(crate) fn compare_keys(a: &[Value], b: &[Value]) -> Ordering {
     let differs = |(a, b): (&Value, &Value)| a.compare(b).filter(|order| order.is_ne());
     a.iter().zip(b).find_map(differs).unwrap_or(Ordering::Equal)
 }
 
-/// A key: values of [`Table::key`].
+/// The values of the columns in [`Table::key`].
 pub(crate) type Key = Vec<Value>;
 
-/// Rows of a copy in the key's order, from some place on.
+/// Consecutive rows of a replica, in key order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Run {
     pub(crate) rows: Vec<Row>,
-    /// Nothing follows.
+    /// True if the run reaches the end of the replica.
     pub(crate) whole: bool,
 }
 
-/// Whether two rows, or keys, are the same.
+/// Returns true if two rows or keys have the same values.
 pub(crate) fn same(a: &[Value], b: &[Value]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.matches(b))
 }
 
-/// What makes a row what it should be.
+/// Returns the change that turns the row `current` into `wanted`, if they differ.
 pub(crate) fn change(there: Option<Row>, wanted: Option<Row>) -> Option<RowChange> {
     match (there, wanted) {
         (None, None) => None,
@@ -55,17 +55,17 @@ pub(crate) fn change(there: Option<Row>, wanted: Option<Row>) -> Option<RowChang
     }
 }
 
-/// What becomes of a key.
+/// The final state of a key after a set of changes.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Image {
     pub(crate) key: Key,
-    /// The row that has it in the end.
+    /// The row with this key, or `None` if it was deleted.
     pub(crate) row: Option<Row>,
 }
 
-/// What changes, applied in order, make of the keys that they touch.
+/// Returns the final state of each key that `changes` affects.
 pub(crate) fn images(table: &Table, changes: Vec<RowChange>) -> Vec<Image> {
-    // All old rows go before new ones come, so a key that was given up may be taken in the same call.
+    // Old rows are removed before new ones are added, so one call can free a key and reuse it.
     let (mut gone, mut come) = (vec![], vec![]);
     for change in changes {
         match change {
@@ -80,19 +80,19 @@ pub(crate) fn images(table: &Table, changes: Vec<RowChange>) -> Vec<Image> {
     let mut images: Vec<Image> =
         come.into_iter().map(|row| Image { key: table.key_of(&row), row: Some(row) }).collect();
     images.extend(gone.into_iter().map(|key| Image { key, row: None }));
-    // Stable: of one key, the row that came is first.
+    // The sort is stable, so an added row precedes a deletion of the same key.
     images.sort_by(|a, b| compare_keys(&a.key, &b.key));
     images.dedup_by(|later, first| same(&later.key, &first.key));
     images
 }
 
-/// Bytes of rows of a run, after which it is cut.
+/// Size in bytes after which a run is truncated.
 const MOST_BYTES: usize = 8 << 20;
 
-/// Rows of a batch.
+/// Number of rows per scan batch.
 const BATCH: usize = 64;
 
-/// Rows of a copy behind a key, as many as the pace allows.
+/// Reads up to `limit` rows of a replica in key order, starting after the key `after`.
 pub(crate) async fn run_of(branch: &dyn Branch, at: &Replica, after: Option<Key>, most: usize) -> Result<Run> {
     let table = &at.table;
     let range = KeyRange { lower: after.map_or(Bound::Unbounded, Bound::Excluded), upper: Bound::Unbounded };
@@ -115,10 +115,10 @@ pub(crate) async fn run_of(branch: &dyn Branch, at: &Replica, after: Option<Key>
 
 const SCAN_BATCH_ROWS: usize = 8192;
 
-/// Rows in chunks.
+/// A stream of row chunks.
 pub(crate) type Chunks = BoxStream<'static, Result<Vec<Vec<Value>>>>;
 
-/// Columns of all rows of a copy, in an index's order or the key's.
+/// Scans the given columns of all rows of a replica, in the order of an index or of the primary key.
 pub(crate) fn columns_of(
     branch: &dyn Branch,
     copy: &Replica,
@@ -139,9 +139,9 @@ pub(crate) fn columns_of(
     Ok(rows.boxed())
 }
 
-/// The columns of a row as `(a, b) = (1, x)`.
+/// Formats column values as `(a, b)=(1, x)`.
 pub(crate) trait Describe {
-    /// For DETAIL lines.
+    /// Formats `values` for a DETAIL line.
     fn describe(&self, columns: &[atoll_model::ColumnId], values: &[Value]) -> String;
 }
 

@@ -1,8 +1,10 @@
-//! Sequences: positions leased durably ahead of use.
+//! Sequences, whose values are leased durably ahead of use.
 //!
-//! Invariant: a value is handed out only when a position beyond it is on disk, so no value is given twice, whatever crashes; a crash
-//! leaves a gap of at most one lease, as in PostgreSQL. A sequence whose CREATE is not committed yet needs no lease: if it is lost,
-//! so are its values; its position is written with that commit.
+//! Invariant: a value is returned only after a later position is on disk, so no value is returned twice, even after a
+//! crash. As in PostgreSQL, a crash leaves a gap of at most one lease.
+//!
+//! A sequence whose CREATE is not committed yet needs no lease, because its values are lost together with it. Its
+//! position is written in that commit.
 
 use crate::persist;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
@@ -14,59 +16,59 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 
 const FORMAT: u32 = 1;
-/// Values leased at first, and at most; a lease doubles while it is used up.
+/// Number of values in the first lease. The size doubles with each lease, up to `MAX_LEASE`.
 const FIRST_LEASE: u64 = 32;
 const LAST_LEASE: u64 = 4096;
 
-/// What is on disk.
+/// The position of a sequence, as stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Position {
-    /// The next value; `None`: exhausted.
+    /// The next value, or `None` if the sequence is exhausted.
     next: Option<i64>,
-    /// The last that was given.
+    /// The last value returned.
     last: Option<i64>,
 }
 
 struct Counter {
     position: Position,
-    /// Values from `position.next` on that may be given without writing.
+    /// Number of values from `position.next` on that can be returned without a write.
     leased: u64,
     lease: u64,
-    /// Its CREATE is committed.
+    /// True once the sequence's CREATE is committed.
     durable: bool,
 }
 
-/// A sequence with its counter, which is held while values are taken.
+/// A sequence and its counter, which is locked while values are allocated.
 type Counted = (Arc<Sequence>, Arc<Mutex<Counter>>);
 
-/// The counters that have been used since the start.
+/// The counters of the sequences used since startup.
 #[derive(Default)]
 pub(crate) struct Sequences {
     counters: RwLock<HashMap<RelationId, Counted>>,
 }
 
-/// Where positions are written: a fresh branch at the node's home for each write.
+/// Storage for sequence positions. Each write uses a new branch on the node's home site.
 #[atoll_macros::dyn_async]
 pub(crate) trait Journal: Send + Sync {
     async fn open(&self) -> Result<Arc<dyn Branch>>;
 }
 
 impl Sequences {
-    /// Makes a sequence known that a transaction has created and not yet committed.
+    /// Registers a sequence that a transaction has created but not yet committed.
     pub(crate) fn created(&self, sequence: &Arc<Sequence>) {
         let position = Position { next: Some(sequence.start), last: None };
         let counter = Counter { position, leased: 0, lease: FIRST_LEASE, durable: false };
         self.counters.write().insert(sequence.id, (sequence.clone(), Arc::new(Mutex::new(counter))));
     }
 
-    /// Writes the position of a created sequence into the branch that commits its creation.
-    /// `keeps`: this process gives its values out from then on as well.
+    /// Writes the position of a new sequence to the branch that commits its creation. `serves_locally` is true if this
+    /// process continues to allocate its values.
     pub(crate) async fn write_created(&self, sequence: &Arc<Sequence>, branch: &dyn Branch, keeps: bool) -> Result<()> {
         let found = self.counters.read().get(&sequence.id).map(|(_, c)| c.clone());
         let position = match found {
             Some(counter) => {
                 let mut counter = counter.lock().await;
-                // The first lease comes with the creation; what is left of it is given back at an orderly end.
+                // The first lease is stored with the creation. Its unused values are released at a clean shutdown.
                 counter.leased = if keeps { FIRST_LEASE } else { 0 };
                 Position { next: ahead(sequence, counter.position.next, counter.leased), ..counter.position }
             }
@@ -75,26 +77,27 @@ impl Sequences {
         persist::write(branch, &persist::sequence(sequence.id), FORMAT, &position)
     }
 
-    /// The creation of a sequence is committed.
+    /// Records that the creation of a sequence has committed.
     pub(crate) async fn committed(&self, sequence: RelationId) {
-        // The next use reads the position that was written, unless nothing was given: then it begins where it shall.
+        // From now on, values beyond the first lease require a durable write.
         let found = self.counters.read().get(&sequence).map(|(_, c)| c.clone());
         if let Some(counter) = found {
             counter.lock().await.durable = true;
         }
     }
 
-    /// Drops what is known of a sequence.
+    /// Removes a sequence's in-memory counter.
     pub(crate) fn forget(&self, sequence: RelationId) {
         self.counters.write().remove(&sequence);
     }
 
-    /// Whether this process has created a sequence and not committed it.
+    /// Returns true if this process has a counter for the sequence. On a node other than the coordinator, that means
+    /// that its creation is not committed yet.
     pub(crate) fn is_created(&self, sequence: RelationId) -> bool {
         self.counters.read().contains_key(&sequence)
     }
 
-    /// The definition of a sequence that is created but not committed.
+    /// Returns the definition of a sequence that has a counter, including one whose creation is not committed yet.
     pub(crate) fn definition(&self, sequence: RelationId) -> Option<Arc<Sequence>> {
         self.counters.read().get(&sequence).map(|(s, _)| s.clone())
     }
@@ -112,7 +115,7 @@ impl Sequences {
         Ok(counters.entry(sequence.id).or_insert_with(|| (sequence.clone(), Arc::new(Mutex::new(counter)))).1.clone())
     }
 
-    /// The next values, as the first of them.
+    /// Allocates `count` consecutive values and returns the first.
     pub(crate) async fn next(&self, sequence: &Arc<Sequence>, count: u32, journal: &dyn Journal) -> Result<i64> {
         let counter = self.counter(sequence, journal).await?;
         let mut counter = counter.lock().await;
@@ -132,7 +135,7 @@ impl Sequences {
             None => return Err(exhausted()),
         };
         if steps(sequence, first) + 1 < count {
-            // The values must be evenly spaced: those before the end are skipped when it cycles.
+            // The values must be evenly spaced, so a cycling sequence skips those that remain before its limit.
             if !sequence.cycle || steps(sequence, restart) + 1 < count {
                 return Err(exhausted());
             }
@@ -156,7 +159,7 @@ impl Sequences {
         Ok(first)
     }
 
-    /// `setval`
+    /// Implements `setval`.
     pub(crate) async fn set(
         &self,
         sequence: &Arc<Sequence>,
@@ -188,7 +191,7 @@ impl Sequences {
         Ok(())
     }
 
-    /// The last value given, or the first that will be.
+    /// Returns the last value allocated and true, or the first value to be allocated and false.
     pub(crate) async fn position(&self, sequence: &Arc<Sequence>, journal: &dyn Journal) -> Result<(i64, bool)> {
         let counter = self.counter(sequence, journal).await?;
         let position = counter.lock().await.position;
@@ -198,7 +201,7 @@ impl Sequences {
         })
     }
 
-    /// Writes exact positions, so that an orderly stop leaves no gaps.
+    /// Writes the exact positions, so that a clean shutdown leaves no gaps.
     pub(crate) async fn give_back(&self, journal: &dyn Journal) -> Result<()> {
         let counters: Vec<_> = self.counters.read().values().cloned().collect();
         let branch = journal.open().await?;
@@ -219,25 +222,25 @@ async fn write(id: RelationId, position: &Position, journal: &dyn Journal) -> Re
     branch.commit().await.map(|_| ())
 }
 
-/// How many steps can be made from a value before the end.
+/// Returns the number of increments between `from` and the sequence's limit.
 fn steps(sequence: &Sequence, from: i64) -> u64 {
     let room = if sequence.increment > 0 {
         i128::from(sequence.max) - i128::from(from)
     } else {
         i128::from(from) - i128::from(sequence.min)
     };
-    // A room is at most 2^64 - 1.
+    // The distance is at most 2^64 - 1.
     u64::try_from(room.max(0) / i128::from(sequence.increment.unsigned_abs())).unwrap_or(u64::MAX)
 }
 
-/// The value `count` steps on; `None`: past the end.
+/// Returns the value `count` increments after `from`, or `None` if it is beyond the limit.
 fn ahead(sequence: &Sequence, from: Option<i64>, count: u64) -> Option<i64> {
     let from = from?;
     (steps(sequence, from) >= count)
         .then(|| (i128::from(from) + i128::from(sequence.increment) * i128::from(count)) as i64)
 }
 
-/// The last of `count` values, or the last there is.
+/// Returns the last of `count` values starting at `first`, or the last value within the limit.
 fn last_of(sequence: &Sequence, first: i64, count: u64) -> i64 {
     let count = steps(sequence, first).min(count.saturating_sub(1));
     (i128::from(first) + i128::from(sequence.increment) * i128::from(count)) as i64

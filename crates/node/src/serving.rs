@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, RwLockReadGuard, RwLockWriteGuard};
 
-/// A share in the copies' places, here and among the nodes: they stay as they are.
+/// A shared lock, held both locally and cluster-wide, that prevents changes to the set of serving replicas.
 pub(crate) type Serving<'a> = (RwLockReadGuard<'a, ()>, Option<Guard>);
 
 /// Coordinates changes to the set of serving replicas.
@@ -40,19 +40,19 @@ impl ServingReplicas {
         }
     }
 
-    /// Has copies stay in their places until the answer is dropped.
+    /// Prevents changes to the set of serving replicas until the returned guard is dropped.
     ///
     /// # Errors
-    /// `LockTimeout`, `CoordinatorChanged`.
+    /// `LockTimeout` or `CoordinatorChanged`.
     pub(crate) async fn share_serving(&self, timeout: Duration) -> Result<Serving<'_>> {
         let among_all = self.lock_serving(Mode::Shared, timeout).await?;
         Ok((self.lock.read().await, among_all))
     }
 
-    /// Waits until nobody minds that copies change their places.
+    /// Acquires the exclusive lock needed to change the set of serving replicas.
     ///
     /// # Errors
-    /// The same.
+    /// `LockTimeout` or `CoordinatorChanged`.
     pub(crate) async fn change_serving(&self) -> Result<(RwLockWriteGuard<'_, ()>, Option<Guard>)> {
         let among_all = self.lock_serving(Mode::Exclusive, Duration::from_secs(30)).await?;
         Ok((self.lock.write().await, among_all))
@@ -63,12 +63,12 @@ impl ServingReplicas {
         term.lock(Resource::Serving, mode, timeout).await.map(Some)
     }
 
-    /// A site whose copies can be set aside was found to be down.
+    /// Reports that a site is down, so that its replicas are marked stale.
     pub(crate) fn report_down(&self, site: SiteId) {
         match self.role.follows().cloned() {
             None => self.queue_down_site(site),
             Some(term) => drop(tokio::spawn(async move {
-                // If nobody hears it, the next who finds it down says so.
+                // If this request is lost, the next transaction that finds the site down reports it again.
                 let _ = term.ask_lead::<()>(&Question::SetAside(site)).await;
             })),
         }

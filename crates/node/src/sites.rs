@@ -1,4 +1,4 @@
-//! The sites that this node reaches, opened by whoever wires it.
+//! The node's open sites, and the environment that opens them.
 
 use crate::groups::{GroupSite, MemberSites};
 use crate::island::Remains;
@@ -20,75 +20,79 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// How long a database may take to end a lost node's transactions: all others wait for that.
+/// Timeout for an external database to terminate a failed node's transactions. All other nodes wait for this.
 const REFUSAL: Duration = Duration::from_secs(1);
 
-/// What a node finds around it. The only place that knows concrete engines is the one that implements it.
+/// The node's dependencies on its host process. Only the implementation of this trait refers to concrete engines.
 pub trait Environment: Send + Sync {
-    /// Opens a site: an embedded one is created at the first time, and a replica group is reached at the node that leads, which does not ask for it. `run`: of this node, for sites of other nodes to know.
+    /// Opens a site. An embedded site is created on first use. A replica group is accessed through the coordinator,
+    /// which does not call this method for groups. `run` is this node's incarnation number, which is sent to sites on
+    /// other nodes.
     ///
     /// # Errors
-    /// `SiteUnavailable`, `Io`, or whatever the engine reports.
+    /// `SiteUnavailable`, `Io`, or any error that the engine reports.
     fn open(&self, site: &Definition, run: u32) -> Result<Arc<dyn Site>>;
 
-    /// Looks at a definition before it is taken.
+    /// Validates a site definition before it is accepted.
     ///
     /// # Errors
-    /// `InvalidParameterValue`: what it names is not there.
+    /// `InvalidParameterValue` if the definition refers to something that does not exist.
     fn examine(&self, _site: &Definition) -> Result<()> {
         Ok(())
     }
 
-    /// The identity of the data directory, which differs between its copies. Without one, database sites are used
-    /// without checking their ownership.
+    /// Returns the ID of the data directory, which differs between copies of it. Without one, external databases are
+    /// used without ownership checks.
     fn directory_id(&self) -> Option<u64> {
         None
     }
 
-    /// Where the node's own values are, if that is none of the sites: in a cluster, all nodes have them.
+    /// Returns the store of the node's metadata, if it is not one of the sites. In a cluster, the metadata is
+    /// replicated to all nodes.
     fn home(&self) -> Option<Arc<dyn Site>> {
         None
     }
 
-    /// The nodes of the cluster, as they are known here; none, if the process is a database by itself.
+    /// Returns this node's view of the cluster's nodes. Empty on a standalone server.
     fn nodes(&self) -> Vec<NodeInfo> {
         vec![]
     }
 
-    /// The way to other nodes that run transactions over the same sites; `None`: there are none.
+    /// Returns the connection to the other nodes that run transactions on the same sites, or `None` if there are none.
     fn links(&self) -> Option<Arc<dyn Links>> {
         None
     }
 
-    /// What has this process's copies of leaderless tables follow the others; `None`: it can have none.
+    /// Returns the replicator for leaderless tables, or `None` if this process does not support them.
     fn replicator(&self) -> Option<Arc<crate::Replicator>> {
         None
     }
 
-    /// What the node goes on with, if it reaches no majority of the others. It leads a term of its own then, and reaches no sites but its own.
+    /// Returns the state with which to run in minority mode, if the node cannot reach a majority. The node then
+    /// coordinates a term of its own and accesses only its local sites.
     fn island(&self) -> Option<Remains> {
         None
     }
 }
 
-/// An open site, and how many scans of it are under way.
+/// An open site with its usage counters.
 #[derive(Clone)]
 pub(crate) struct OpenSite {
     pub(crate) site: Arc<dyn Site>,
-    /// By which it was opened.
+    /// The definition with which the site was opened.
     definition: Arc<Definition>,
     pub(crate) scans: Arc<AtomicUsize>,
     pub(crate) written: Arc<Written>,
 }
 
-/// Open sites by id. A site stays open when it is dropped from the catalog: older transactions may still read it. Bounded by the
-/// number of sites ever made.
+/// Open sites by ID. A site stays open after it is dropped from the catalog, because older transactions may still read
+/// it. Bounded by the number of sites ever created.
 pub(crate) struct Sites {
     around: Box<dyn Environment>,
-    /// This run of this node, once it is known.
+    /// This node's incarnation number, once it is known.
     run: AtomicU32,
     open: RwLock<HashMap<SiteId, OpenSite>>,
-    /// Those among them that are replica groups which this node drives.
+    /// The open sites that are replica groups driven by this node.
     groups: RwLock<BTreeMap<SiteId, Arc<GroupSite>>>,
     pub(crate) ownership: Ownership,
     /// Counts round-robin choices of a replica.
@@ -107,12 +111,12 @@ impl Sites {
         }
     }
 
-    /// This run has this number, in all that is asked of other nodes' sites.
+    /// Sets the incarnation number that is sent with all requests to sites on other nodes.
     pub(crate) fn begin(&self, run: u32) {
         self.run.store(run, Ordering::Relaxed);
     }
 
-    /// A site with connections of its own; but of a replica group there is one.
+    /// Opens a site with its own connections. A replica group that this node drives has only one shared instance.
     pub(crate) fn open_by(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
         let leads = || self.links().is_none_or(|links| links.lead() == links.me()) && self.island().is_none();
         if definition.engine == SiteEngine::Quorum && leads() {
@@ -131,17 +135,17 @@ impl Sites {
         self.ownership.start(directory, cluster, home.clone(), self.links(), self.nodes().len()).await
     }
 
-    /// Where the node's own values are: at this site, unless the environment has a better place.
+    /// Returns the site that stores the node's metadata: the environment's if it provides one, and otherwise `first`.
     pub(crate) fn home(&self, first: &Definition) -> Result<Arc<dyn Site>> {
         self.around.home().map_or_else(|| self.ensure(first), Ok)
     }
 
-    /// The replica groups that this node drives, has driven, or is about to.
+    /// Returns the replica groups that this node drives, has driven, or is about to drive.
     pub(crate) fn groups(&self) -> BTreeMap<SiteId, Arc<GroupSite>> {
         self.groups.read().clone()
     }
 
-    /// One of them.
+    /// Returns one of the replica groups that this node drives.
     pub(crate) fn group(&self, id: SiteId) -> Option<Arc<GroupSite>> {
         self.groups.read().get(&id).cloned()
     }
@@ -154,7 +158,7 @@ impl Sites {
         self.around.island()
     }
 
-    /// Has databases take nothing more from runs of nodes that are over.
+    /// Makes the external databases reject further work from ended incarnations.
     pub(crate) async fn refuse(&self, lost: Lost) {
         let open: Vec<OpenSite> = self.open.read().values().cloned().collect();
         let databases =
@@ -162,35 +166,35 @@ impl Sites {
         join_all(databases.map(async |OpenSite { site, definition, .. }| {
             if let Err(error) = refuse_at(&*site, lost).await {
                 let site = &definition.name;
-                tracing::warn!(site, %error, "a lost node may still commit at a site what it had under way there");
+                tracing::warn!(site, %error, "could not fence a failed node on a site; it may still commit its open transactions there");
             }
         }))
         .await;
     }
 
-    /// Tells the nodes that have sites whose runs are over, but for the lost one: not all of them take part, and hear of it in that way. One that cannot be reached
-    /// hears it before this node uses it again.
+    /// Notifies all nodes that have sites, except `failed_node`, of the ended incarnations. Not all of them are members
+    /// of the term. An unreachable node is notified before this node uses it again.
     pub(crate) async fn tell(&self, lost: Lost, gone: NodeId) {
         let place = |open: &OpenSite| Some((open.definition.node().filter(|node| *node != gone)?, open.site.clone()));
         let others: BTreeMap<NodeId, Arc<dyn Site>> = self.open.read().values().filter_map(place).collect();
         join_all(others.into_iter().map(async |(node, site)| {
             if let Err(error) = refuse_at(&*site, lost).await {
-                tracing::debug!(%node, %error, "a node has not heard of a lost one yet");
+                tracing::debug!(%node, %error, "could not notify a node of another node's failure");
             }
         }))
         .await;
     }
 
-    /// The nodes of the cluster.
+    /// Returns the nodes of the cluster.
     pub(crate) fn nodes(&self) -> Vec<NodeInfo> {
         self.around.nodes()
     }
 
-    /// Says where things go that the command leaves open. In a cluster an embedded site is at one of the nodes: at the one that the command names, or at the one that
-    /// has the fewest; and a table keeps away from nodes that are down.
+    /// Fills in the placement that a command leaves unspecified. In a cluster, a new embedded site is placed on the
+    /// named node, or else on the node with the fewest sites. A new table avoids nodes that are down.
     ///
     /// # Errors
-    /// `UndefinedObject`: there is no such node.
+    /// `UndefinedObject` if the named node does not exist.
     pub(crate) fn settled(&self, mut command: CatalogCommand, catalog: &Catalog) -> Result<CatalogCommand> {
         if let CatalogCommand::CreateTable(table)
         | CatalogCommand::CreateTopic { table, .. }
@@ -208,8 +212,8 @@ impl Sites {
             }
             let error = Error::new(ErrorKind::UndefinedObject, format!("node {named} does not exist"));
             return Err(match nodes.is_empty() {
-                true => error.hint("This process is a database by itself: leave the option away."),
-                false => error.hint("SELECT node FROM atoll.nodes shows those that there are."),
+                true => error.hint("This server is not part of a cluster. Omit the node option."),
+                false => error.hint("Use SELECT node FROM atoll.nodes to list the nodes."),
             });
         }
         let sites_at = |node: NodeId| catalog.sites.values().filter(|site| site.node() == Some(node)).count();
@@ -221,12 +225,13 @@ impl Sites {
         Ok(command)
     }
 
-    /// Names the sites that can be reached, if a table is to have its fragments wherever there is one, and these are enough.
+    /// Restricts a table without explicit sites to the reachable sites, if some are down and enough remain.
     fn keep_away_from_lost_nodes(&self, table: &mut NewTable, catalog: &Catalog) {
         let has_fragments = match table.fragmentation {
             NewFragmentation::Default => true,
             NewFragmentation::Hash(_) => table.fragments.is_some(),
-            // Where later fragments go is not said by who is down now; a copy everywhere is one at every site.
+            // A current outage must not determine the placement of future fragments, and a fully replicated table needs
+            // every site.
             NewFragmentation::List(_)
             | NewFragmentation::Range(_)
             | NewFragmentation::Copies
@@ -252,7 +257,7 @@ impl Sites {
         }
     }
 
-    /// Opens a site unless it is open.
+    /// Opens a site unless it is already open.
     pub(crate) fn ensure(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
         if let Some(open) = self.open.read().get(&definition.id) {
             return Ok(open.site.clone());
@@ -270,20 +275,20 @@ impl Sites {
         Ok(site)
     }
 
-    /// Reaches a site by its new options from now on. Who holds the one that was open goes on with it.
+    /// Reopens a site if its options have changed. Existing users keep the old instance.
     pub(crate) fn follow(&self, definition: &Definition) -> Result<()> {
         let altered = |open: &OpenSite| open.definition.options != definition.options;
         let altered = self.open.read().get(&definition.id).is_some_and(altered);
         if altered { self.replace(definition).map(|_| ()) } else { Ok(()) }
     }
 
-    /// A site by a definition that is not in force yet; nobody else gets it.
+    /// Opens a private instance of a site from an uncommitted definition.
     pub(crate) fn trial(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
         self.around.examine(definition)?;
         self.open_by(definition)
     }
 
-    /// Opens a site that a command makes, unless there is nothing behind its definition.
+    /// Validates and opens a site that a command creates.
     pub(crate) fn create(&self, definition: &Definition) -> Result<()> {
         if !self.open.read().contains_key(&definition.id) {
             self.around.examine(definition)?;
@@ -291,7 +296,7 @@ impl Sites {
         self.ensure(definition).map(|_| ())
     }
 
-    /// An embedded site of which only the id is known any more.
+    /// Returns a site by ID. If it is not open, opens it as a dropped embedded site.
     pub(crate) fn ensure_dropped(&self, id: SiteId) -> Result<Arc<dyn Site>> {
         let definition =
             Definition { id, name: id.to_string(), engine: SiteEngine::Embedded, options: BTreeMap::new() };
@@ -306,17 +311,17 @@ impl Sites {
             .ok_or_else(|| Error::new(ErrorKind::SiteUnavailable, format!("site {id} is not open")))
     }
 
-    /// A site of a participant.
+    /// Returns one of the participant's sites.
     pub(crate) fn of_participant(&self, participant: ParticipantId) -> Option<Arc<dyn Site>> {
         self.open.read().values().find(|s| s.site.participant() == participant).map(|s| s.site.clone())
     }
 
-    /// What a participant is called: by its site, or by its node, which may have several.
+    /// Returns a participant's name: that of its site, or of its node, which may have several sites.
     pub(crate) fn name_of(&self, participant: ParticipantId) -> Option<String> {
         self.called(participant, |site| site.to_owned())
     }
 
-    /// As [`Sites::name_of`], as part of a sentence.
+    /// Like [`Sites::name_of`], but formatted for use in a sentence.
     pub(crate) fn describe(&self, participant: ParticipantId) -> Option<String> {
         self.called(participant, |site| format!("site \"{site}\""))
     }
@@ -331,7 +336,7 @@ impl Sites {
         Ok(self.get(site)?.site.participant())
     }
 
-    /// The one of some copies whose turn it is.
+    /// Chooses one of `replicas` according to the table's read balancing policy.
     pub(crate) fn balanced(&self, table: &Table, copies: &[SiteId]) -> Option<SiteId> {
         match table.read_balance {
             ReadBalance::RoundRobin => {
@@ -343,7 +348,7 @@ impl Sites {
         }
     }
 
-    /// Stops the groups in order, after storing their members' watermarks.
+    /// Stops the groups cleanly, after storing their members' watermarks.
     pub(crate) async fn close_groups(&self) {
         let groups = self.groups();
         join_all(groups.values().map(|group| group.record_watermarks())).await;
@@ -354,12 +359,12 @@ impl Sites {
         self.groups().values().for_each(|group| group.stop());
     }
 
-    /// The participants of all open sites.
+    /// Returns the participants of all open sites.
     pub(crate) fn participants(&self) -> BTreeSet<ParticipantId> {
         self.open.read().values().map(|s| s.site.participant()).collect()
     }
 
-    /// Those among them that are nodes which are members no more.
+    /// Returns the participants that are nodes which have been removed from the cluster.
     pub(crate) fn removed(&self) -> BTreeSet<ParticipantId> {
         let members = self.nodes();
         let is_removed = |open: &&OpenSite| {
@@ -369,7 +374,7 @@ impl Sites {
         self.open.read().values().filter(is_removed).map(|s| s.site.participant()).collect()
     }
 
-    /// Of several sites, those that are not known to be down; all, if there is no other.
+    /// Returns the candidates that are not known to be down, or all candidates if all are down.
     pub(crate) fn reachable(&self, candidates: &[SiteId]) -> Vec<SiteId> {
         let open = self.open.read();
         let up = |id: &&SiteId| open.get(id).is_some_and(|s| !s.site.is_down());
@@ -377,14 +382,14 @@ impl Sites {
         if reachable.is_empty() { candidates.to_vec() } else { reachable }
     }
 
-    /// Of several sites, the one that answers soonest; those of which that is not known come last.
+    /// Returns the candidate with the lowest round-trip time. Sites with an unknown time come last.
     pub(crate) fn nearest(&self, candidates: &[SiteId]) -> Option<SiteId> {
         let open = self.open.read();
         let far = |id: &&SiteId| open.get(id).and_then(|s| s.site.round_trip()).unwrap_or(Duration::MAX);
         candidates.iter().min_by_key(far).copied()
     }
 
-    /// Of several sites, the one with the fewest scans under way; of those, the first.
+    /// Returns the first candidate with the fewest scans in progress.
     pub(crate) fn least_loaded(&self, candidates: &[SiteId]) -> Option<SiteId> {
         let open = self.open.read();
         let load = |id: &&SiteId| open.get(id).map_or(usize::MAX, |s| s.scans.load(Ordering::Relaxed));
@@ -393,7 +398,7 @@ impl Sites {
 }
 
 async fn refuse_at(site: &dyn Site, lost: Lost) -> Result<()> {
-    let late = |_| Err(Error::new(ErrorKind::SiteUnavailable, "it does not answer"));
+    let late = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the site did not respond"));
     tokio::time::timeout(REFUSAL, site.refuse(lost)).await.unwrap_or_else(late)
 }
 

@@ -1,6 +1,7 @@
-//! What a node begins with.
+//! The state with which a node starts.
 //!
-//! Invariant: what is given out by numbers of a run (names of transactions, hidden keys) is given out after the number is durable.
+//! Invariant: identifiers derived from an incarnation number (transaction names and hidden keys) are allocated only
+//! after that number is durable.
 
 use crate::coordinator::{self, History, Past};
 use crate::home::draw_run;
@@ -12,7 +13,7 @@ use atoll_model::{Catalog, ClusterId, NodeId, Result};
 use atoll_ports::site::{BranchOptions, Site};
 use atoll_protocol::Incarnation;
 
-/// Hidden keys given out by one run of the process before they would run into the next run's.
+/// Number of low bits of a hidden key that one incarnation can use. The higher bits hold the incarnation number.
 const ROW_IDS_PER_START: u32 = 40;
 
 pub(crate) struct Start {
@@ -24,17 +25,21 @@ pub(crate) struct Start {
 }
 
 impl Start {
-    /// What the island begins with. It has this node's last run to itself, so it goes on with what that gives out.
+    /// Returns the startup state for minority mode. It reuses the node's last incarnation exclusively, so it continues
+    /// that incarnation's row IDs.
     pub(crate) fn in_minority(state: &Remains) -> Start {
         let (cluster, me) = (state.cluster, state.me);
         let past = Past { cluster, me, decisions: vec![], history: History::default(), settles: false };
         Start { past, catalog: state.reduced(), purges: vec![], row_ids: state.row_ids }
     }
 
-    /// Reads what is stored at the node's home, or writes what a fresh database begins with. `follows`: another node leads, and has given this run its number.
+    /// Reads the node's metadata, or initializes it for a new database. `follower_term` is set if another node is the
+    /// coordinator and has assigned this incarnation's number.
     ///
     /// # Errors
-    /// `DataCorrupted` or `NotSupported` for a catalog that cannot be read; `NotInPrerequisiteState`: it is a cluster's; those of the site.
+    /// - `DataCorrupted` or `NotSupported` if the catalog cannot be read.
+    /// - `NotInPrerequisiteState` if the data directory belongs to a cluster.
+    /// - Any error from the site.
     pub(crate) async fn read(home: &dyn Site, node: NodeId, follows: Option<&Term>) -> Result<Start> {
         let branch = home.begin(BranchOptions::default()).await?;
         membership::refuse_member(&*branch)?;
@@ -52,7 +57,7 @@ impl Start {
                 fresh
             }
         };
-        let cluster = match persist::read::<ClusterId>(&*branch, "id of the cluster", persist::CLUSTER, 1)? {
+        let cluster = match persist::read::<ClusterId>(&*branch, "cluster ID", persist::CLUSTER, 1)? {
             Some(cluster) => cluster,
             None => {
                 let cluster = ClusterId(rand::random());
@@ -61,7 +66,7 @@ impl Start {
             }
         };
         let mut decisions = coordinator::decisions(&*branch)?;
-        // Others see to theirs.
+        // Other nodes recover their own transactions.
         decisions.retain(|decision| follows.is_none() || decision.transaction.coordinator.node == me.node);
         let history = History::read(&*branch)?;
         branch.commit().await?;

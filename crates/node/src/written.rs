@@ -1,9 +1,9 @@
-//! Rows that are written at sites, for `/metrics`.
+//! Counters of the rows written to each site, for `/metrics`.
 
 use atoll_ports::site::RowChange;
 use metrics::{Counter, counter};
 
-/// The counters of a site, which are found once.
+/// The write counters of one site, registered once.
 pub(crate) struct Written {
     inserts: Counter,
     updates: Counter,
@@ -26,7 +26,7 @@ impl Written {
         }
     }
 
-    /// A row was changed at the site, by what was said of it.
+    /// Counts an update that was pushed down to the site.
     pub(crate) fn count_update(&self) {
         self.updates.increment(1);
     }

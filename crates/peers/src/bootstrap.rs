@@ -1,11 +1,12 @@
-//! Explicit bootstrap: nodes that were started with a join list and an empty store wait until `atoll init` asks one of
-//! them to found the cluster.
+//! Explicit bootstrap: nodes that start with a join list and an empty store wait until `atoll init` asks one of them to
+//! create the cluster.
 //!
-//! The node that is asked checks its own join list, because the caller's list may be shorter or its answers outdated.
-//! The node with the lowest id is the founder, so concurrent requests meet at one node, which accepts only the first.
+//! The node that receives the request checks its own join list, because the caller's list may be shorter or its
+//! information outdated. The node with the lowest ID is the founder, so concurrent requests reach the same node, which
+//! accepts only the first.
 //!
-//! Invariant: a node founds a cluster on request only if it has been blank since its process started, and every node in
-//! its join list has reported during that time that it is blank too.
+//! Invariant: a node creates a cluster on request only if it has been blank since its process started, and every node
+//! in its join list has reported during that time that it is blank too.
 
 use crate::marks::Marks;
 use crate::wire;
@@ -23,7 +24,7 @@ use tokio::sync::oneshot;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Leaves time for a survey at the node that is asked, and for another at the founder.
+/// Allows for one survey at the node that receives the request and another at the founder.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
@@ -34,18 +35,19 @@ enum Request {
     Found,
 }
 
-/// What a node reports about itself.
+/// A node's bootstrap status.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Status {
     node: NodeId,
-    /// The address that it advertises.
+    /// The node's advertised address.
     pub(crate) address: String,
     state: State,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum State {
-    /// The node knows no cluster, but does not wait for `atoll init`: it is starting, founding, or a spare.
+    /// The node belongs to no cluster but is not waiting for `atoll init`: it is starting, creating a cluster, or a
+    /// spare.
     Busy,
     /// The node has no consensus state, and waits for `atoll init`.
     Blank,
@@ -55,17 +57,18 @@ enum State {
     Ready(ClusterId),
 }
 
-/// Asks the node at `address` about itself.
+/// Requests the status of the node at `address`.
 pub(crate) async fn status(transport: &dyn Transport, address: &str) -> Result<Status> {
     let request = wire::encode(&Request::Status)?;
     wire::decode(&transport.ask(address, Service::Bootstrap, request, STATUS_TIMEOUT).await?)
 }
 
-/// Asks the node at `address` to found a cluster. Returns `None` if the founding has begun, or else the cluster that
-/// exists already and the address of one of its nodes.
+/// Asks the node at `address` to create a cluster. Returns `None` if creation has started. If a cluster already exists,
+/// returns its ID and the address of one of its nodes.
 ///
 /// # Errors
-/// Those of [`Survey::founder`] for that node's join list, and those of the transport. The request may be repeated.
+/// Returns transport errors, and the errors of [`Survey::founder`] for that node's join list. The request is safe to
+/// retry.
 pub async fn request_founding(transport: &dyn Transport, address: &str) -> Result<Option<(ClusterId, String)>> {
     let request = wire::encode(&Request::Found)?;
     wire::decode(&transport.ask(address, Service::Bootstrap, request, FOUND_TIMEOUT).await?)
@@ -75,13 +78,13 @@ pub async fn request_founding(transport: &dyn Transport, address: &str) -> Resul
 pub struct Survey(Vec<(String, Result<Status>)>);
 
 impl Survey {
-    /// Asks all addresses at once.
+    /// Requests the status of all addresses concurrently.
     pub async fn take(transport: &dyn Transport, addresses: &[String]) -> Survey {
         let responses = join_all(addresses.iter().map(|address| status(transport, address))).await;
         Survey(addresses.iter().cloned().zip(responses).collect())
     }
 
-    /// A cluster that one of the nodes belongs to, and that node's address.
+    /// Returns the cluster that one of the nodes belongs to, with that node's address.
     pub fn cluster(&self) -> Option<(ClusterId, &str)> {
         self.0.iter().find_map(|(address, status)| match status.as_ref().ok()?.state {
             State::Joining(cluster) | State::Ready(cluster) => Some((cluster, address.as_str())),
@@ -89,10 +92,10 @@ impl Survey {
         })
     }
 
-    /// The id and address of the node that has to found the cluster.
+    /// Returns the ID and address of the node that must create the cluster.
     ///
     /// # Errors
-    /// A node has not responded or is not blank, or two addresses report the same node id.
+    /// Fails if a node did not respond or is not blank, or if two addresses report the same node ID.
     pub fn founder(&self) -> Result<(NodeId, &str)> {
         let mut nodes = BTreeMap::new();
         for (address, status) in &self.0 {
@@ -100,7 +103,7 @@ impl Survey {
             if status.state != State::Blank {
                 return Err(not_waiting(status.node, address));
             }
-            // Two names may also lead to one process, and hide a node that has data.
+            // Two addresses may also resolve to one process, which could hide a node that has data.
             if let Some(other) = nodes.insert(status.node, address.as_str()) {
                 let message = format!("both {other} and {address} respond as node {}", status.node);
                 return Err(Error::new(ErrorKind::DuplicateObject, message)
@@ -110,7 +113,7 @@ impl Survey {
         nodes.pop_first().ok_or_else(|| Error::new(ErrorKind::InvalidParameterValue, "the join list is empty"))
     }
 
-    /// True if one of the addresses has led to the node that advertises `address`.
+    /// Returns true if one of the addresses resolved to the node that advertises `address`.
     fn has_reached(&self, node: NodeId, address: &str) -> bool {
         let mut statuses = self.0.iter().filter_map(|(_, status)| status.as_ref().ok());
         statuses.any(|status| status.node == node && status.address == address)
@@ -119,13 +122,14 @@ impl Survey {
     /// Checks that every node serves clients.
     ///
     /// # Errors
-    /// The first node that does not.
+    /// Returns an error for the first node that does not.
     pub fn check_ready(&self) -> Result<()> {
         for (address, status) in &self.0 {
             let status = status.as_ref().map_err(Error::clone)?;
             if !matches!(status.state, State::Ready(_)) {
                 let message = format!("node {} at {address} has not joined the cluster yet", status.node);
-                return Err(Error::new(ErrorKind::CannotConnectNow, message).hint("Its log shows what it waits for."));
+                return Err(Error::new(ErrorKind::CannotConnectNow, message)
+                    .hint("Check the node's log for what it is waiting for."));
             }
         }
         Ok(())
@@ -137,7 +141,7 @@ fn not_waiting(node: NodeId, address: &str) -> Error {
         .hint("It may still be starting. Every node needs the same --join list, and none may have --spare.")
 }
 
-/// A node's side of the bootstrap. It has to answer [`Service::Bootstrap`].
+/// A node's bootstrap handler. It must be registered for [`Service::Bootstrap`].
 pub struct Bootstrap {
     me: NodeId,
     address: String,
@@ -150,7 +154,7 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Creates the handler of the node that advertises `address`. `is_ready` tells whether the node serves clients.
+    /// Creates the handler for the node that advertises `address`. `is_ready` returns true if the node serves clients.
     pub fn new(
         me: NodeId,
         address: String,
@@ -163,8 +167,8 @@ impl Bootstrap {
         Arc::new(Bootstrap { me, address, join, transport, marks, is_ready: Box::new(is_ready), waiter })
     }
 
-    /// Reports this node as blank, and returns when it has to found the cluster. Only for a node without consensus
-    /// state.
+    /// Reports this node as blank, and returns when it must create the cluster. Call this only on a node without
+    /// consensus state.
     pub async fn wait_for_init(&self) {
         let (sender, receiver) = oneshot::channel();
         *self.waiter.lock() = Some(sender);
@@ -175,7 +179,8 @@ impl Bootstrap {
     }
 
     fn own_status(&self) -> Status {
-        // A cluster that calls this node as a member exists, even if the join list names none of its nodes.
+        // If a cluster contacts this node as one of its members, that cluster exists, even if the join list has none of
+        // its nodes.
         let cluster = self.marks.cluster().or_else(|| self.marks.caller().map(|former| former.id));
         let is_waiting = self.waiter.lock().as_ref().is_some_and(|waiter| !waiter.is_closed());
         let state = match cluster {
@@ -187,7 +192,7 @@ impl Bootstrap {
         Status { node: self.me, address: self.address.clone(), state }
     }
 
-    /// Surveys the join list and this node, which the list may omit or know by another name.
+    /// Surveys the join list and this node, which the list may omit or contain under another name.
     async fn survey(&self) -> Survey {
         let others: Vec<String> = self.join.iter().filter(|address| **address != self.address).cloned().collect();
         let mut survey = Survey::take(&*self.transport, &others).await;
@@ -204,7 +209,7 @@ impl Bootstrap {
         }
         let (founder, address) = survey.founder()?;
         if founder != self.me {
-            // Each step leads to a lower id, so the request cannot go in a circle.
+            // Each forward goes to a lower ID, so the request cannot loop.
             return request_founding(&*self.transport, address).await;
         }
         let waiter = self.waiter.lock().take();

@@ -1,9 +1,10 @@
-//! When machines are called: time as they see it, and the task that has them look at it.
+//! The clock and timer task that drive the protocol state machines.
 //!
-//! The clock goes on while the machine sleeps (`CLOCK_BOOTTIME`), as leases need it: who sleeps through the end of its lease has to see that when it wakes
-//! up. Timers do not; they only have machines called, which then look at the clock.
+//! The clock keeps running while the host is suspended (`CLOCK_BOOTTIME`). Leases require this, because a node that is
+//! suspended past the end of its lease must detect that when it resumes. Timers do not run during suspension, but they
+//! only wake the state machines, which then read the clock.
 //!
-//! Invariant: the task holds its driver weakly, and ends when that is dropped.
+//! Invariant: the task holds a weak reference to its driver and exits when the driver is dropped.
 
 use atoll_protocol::Time;
 use nix::time::{ClockId, clock_gettime};
@@ -13,17 +14,17 @@ use tokio::sync::Notify;
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const CLOCK: ClockId = ClockId::CLOCK_BOOTTIME;
-/// On macOS this one goes on while the machine sleeps.
+/// On macOS, this clock keeps running while the host is suspended.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
 
-/// Counts from when it was made.
+/// A clock that measures the time since its creation.
 #[derive(Clone, Copy, Debug)]
 struct Clock(Duration);
 
 impl Clock {
     fn read() -> Duration {
-        clock_gettime(CLOCK).expect("every system that Atoll runs on has this clock").into()
+        clock_gettime(CLOCK).expect("this clock exists on every supported platform").into()
     }
 
     fn now(self) -> Time {
@@ -38,19 +39,19 @@ impl Clock {
     }
 }
 
-/// A machine and whoever carries out its effects.
+/// A state machine together with the code that executes its effects.
 pub(crate) trait Driver: Send + Sync + 'static {
-    /// Its own.
+    /// Returns the driver's timer.
     fn alarm(&self) -> &Alarm;
 
-    /// When the machine wants to be called.
+    /// Returns the time at which the state machine needs its next tick.
     fn wake_at(&self) -> Option<Time>;
 
-    /// Calls it.
+    /// Sends a tick to the state machine.
     fn tick(&self);
 }
 
-/// Has a driver call its machine in time.
+/// A timer that ticks a driver at the requested times.
 #[derive(Debug)]
 pub(crate) struct Alarm {
     clock: Clock,
@@ -58,22 +59,22 @@ pub(crate) struct Alarm {
 }
 
 impl Alarm {
-    /// One that is not set yet.
+    /// Creates a timer that is not running yet.
     pub(crate) fn new() -> Alarm {
         Alarm { clock: Clock(Clock::read()), changed: Arc::default() }
     }
 
-    /// Now, as the machine sees it.
+    /// Returns the current time for the state machine.
     pub(crate) fn now(&self) -> Time {
         self.clock.now()
     }
 
-    /// The machine may want to be called at another time than before.
+    /// Notifies the timer that the driver's wake-up time may have changed.
     pub(crate) fn reset(&self) {
         self.changed.notify_one();
     }
 
-    /// Begins to call a driver, until it is gone.
+    /// Spawns the task that ticks the driver until it is dropped.
     pub(crate) fn set<D: Driver>(driver: &Arc<D>) {
         let Alarm { clock, changed } = driver.alarm();
         tokio::spawn(run(Arc::downgrade(driver), *clock, changed.clone()));
@@ -82,7 +83,7 @@ impl Alarm {
 
 impl Drop for Alarm {
     fn drop(&mut self) {
-        // The task is to see that there is nobody left to call.
+        // Wake the task so that it detects the drop and exits.
         self.changed.notify_one();
     }
 }

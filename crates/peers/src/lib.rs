@@ -1,17 +1,19 @@
-//! What makes several nodes one cluster: membership, a replicated state machine, and who coordinates.
+//! The components that join several nodes into one cluster: membership, a replicated state machine and coordinator
+//! election.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | [`consensus`] | the values that all nodes must agree on, replicated by Raft: the node's own values (catalog, decisions, positions of sequences), the members, the register of the coordinator |
-//! | [`bootstrap`] | founds a cluster on request, if all nodes of a join list are blank |
-//! | [`membership`] | drives [`atoll_protocol::membership`]: who is there, and who lives |
-//! | [`marks`] | drives [`atoll_protocol::marks`]: detects a store that is empty or older than the cluster remembers |
-//! | [`coordinator`] | drives [`atoll_protocol::election`]: which node runs transactions, in which epoch |
-//! | [`timestamps`] | drives [`atoll_protocol::timestamp`]: unique timestamps in real-time order |
+//! | [`consensus`] | replicates shared state with Raft: the catalog, commit decisions, sequence positions, the member list and the coordinator's register |
+//! | [`bootstrap`] | creates a cluster on request, if all nodes of a join list are blank |
+//! | [`membership`] | drives [`atoll_protocol::membership`]: tracks the nodes and their liveness |
+//! | [`marks`] | drives [`atoll_protocol::marks`]: detects a store that is empty or older than the cluster's record of it |
+//! | [`coordinator`] | drives [`atoll_protocol::election`]: elects the cluster coordinator for each epoch |
+//! | [`timestamps`] | drives [`atoll_protocol::timestamp`]: issues unique timestamps in real-time order |
 //!
-//! Nodes speak to each other through [`atoll_ports::transport`] alone.
+//! Nodes communicate only through [`atoll_ports::transport`].
 //!
-//! Invariant: whatever is decided in a coordinator's name is written in its epoch, and an epoch that is over writes nothing.
+//! Invariant: every write made on behalf of a coordinator carries its epoch, and writes from an outdated epoch are
+//! rejected.
 
 pub mod bootstrap;
 mod clock;

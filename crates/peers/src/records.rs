@@ -1,6 +1,6 @@
-//! What this crate keeps in the node's own store: a few values, each replaced as a whole.
+//! Small named records that this crate stores in the node's own store. Each is replaced as a whole.
 //!
-//! Invariant: when [`Records::write`] returns, the value survives a crash.
+//! Invariant: the value is durable when [`Records::write`] returns.
 
 use crate::wire;
 use atoll_model::{Error, ErrorKind, Result};
@@ -9,42 +9,42 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
-/// The key space. Those of sites are numbers.
+/// The name of the key space. It cannot collide with those of sites, which are numbers.
 const SPACE: &str = "peers";
 
-/// The place for them.
+/// A handle to the records.
 pub(crate) struct Records {
     store: Arc<Store>,
     space: Arc<Space>,
 }
 
 impl Records {
-    /// Opens it.
+    /// Opens the key space.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Returns the store's errors.
     pub(crate) fn open(store: &Arc<Store>) -> Result<Records> {
         Ok(Records { store: store.clone(), space: store.space(SPACE)? })
     }
 
-    /// The value of that name, if there is one.
+    /// Reads the record `name`, if it exists.
     ///
     /// # Errors
-    /// `DataCorrupted`: it is not what this version writes; those of the store.
+    /// Returns `DataCorrupted` if this version cannot decode it. Also fails if the store cannot be read.
     pub(crate) fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let stored = self.store.begin(TxnOptions::default()).get(&self.space, name.as_bytes())?;
         let value = stored.map(|stored| wire::decode(stored.payload())).transpose();
         value.map_err(|error| {
-            Error::new(ErrorKind::DataCorrupted, format!("the record \"{name}\" of this node cannot be read"))
+            Error::new(ErrorKind::DataCorrupted, format!("could not read record \"{name}\" of this node"))
                 .detail(error.message())
-                .hint("Start the version of Atoll that has written it.")
+                .hint("Start the version of Atoll that wrote it.")
         })
     }
 
-    /// Replaces the value of that name. One writer at a time is the caller's business.
+    /// Replaces the record `name`. The caller must prevent concurrent writes.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be written.
     pub(crate) async fn write(&self, name: &str, value: &impl Serialize) -> Result<()> {
         let txn = self.store.begin(TxnOptions::default());
         txn.put(&self.space, name.as_bytes(), &wire::encode(value)?)?;

@@ -1,50 +1,50 @@
-//! What nodes say to each other, and what a node keeps, as bytes: a version, then `postcard`.
+//! The encoding of messages between nodes and of a node's stored records: a version byte followed by `postcard`.
 //!
-//! Nodes of two versions work together while a cluster is upgraded one node at a time, and each reads what the version before has kept. So nothing that is written
-//! changes any more: what is new is another variant behind the others. Bytes begin with the oldest version that understands them, so a node is only refused
-//! what it does not know.
+//! Two releases run together during a rolling upgrade, and each release reads the previous one's records. Existing
+//! encodings therefore never change, and new variants are added only at the end. The version byte is the oldest version
+//! that can decode the value, so a node rejects only values that it cannot decode.
 //!
-//! Invariant: bytes of a later version are refused, never misread.
+//! Invariant: data of a later version is rejected, never misread.
 
 use atoll_model::{Error, ErrorKind, Result};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The newest version of the forms that this crate writes, and the first one.
+/// The newest and the oldest supported format version.
 const VERSION: u8 = 2;
 const FIRST: u8 = 1;
 
-/// A value as bytes.
+/// Encodes a value that every version can decode.
 ///
 /// # Errors
-/// `Internal`: it has a form that `postcard` does not write.
+/// Returns `Internal` if `postcard` cannot serialize the value.
 pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes> {
     encode_since(FIRST, value)
 }
 
-/// A value with a variant that there has been since a version.
+/// Encodes a value that uses a variant introduced in `version`.
 ///
 /// # Errors
-/// As [`encode`].
+/// See [`encode`].
 pub(crate) fn encode_since(version: u8, value: &impl Serialize) -> Result<Bytes> {
     let bytes = postcard::to_extend(value, vec![version]);
-    Ok(bytes.map_err(|error| Error::internal(format!("a message that cannot be written: {error}")))?.into())
+    Ok(bytes.map_err(|error| Error::internal(format!("could not encode message: {error}")))?.into())
 }
 
-/// The value that was encoded.
+/// Decodes a value.
 ///
 /// # Errors
-/// `NotSupported`: a later version; `ProtocolViolation`: damage.
+/// Returns `NotSupported` for a later version, and `ProtocolViolation` for malformed data.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     match bytes.split_first() {
         Some((FIRST..=VERSION, rest)) => postcard::from_bytes(rest)
-            .map_err(|error| Error::new(ErrorKind::ProtocolViolation, format!("a malformed message: {error}"))),
+            .map_err(|error| Error::new(ErrorKind::ProtocolViolation, format!("malformed message: {error}"))),
         Some((version, _)) => Err(Error::unsupported(format!(
-            "messages of version {version} are not understood: this node speaks {FIRST} to {VERSION}"
+            "message version {version} is not supported: this node supports versions {FIRST} to {VERSION}"
         ))
         .hint("Upgrade this node.")),
-        None => Err(Error::new(ErrorKind::ProtocolViolation, "an empty message")),
+        None => Err(Error::new(ErrorKind::ProtocolViolation, "message is empty")),
     }
 }
 

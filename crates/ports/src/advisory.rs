@@ -1,25 +1,25 @@
-//! Advisory locks: locks on numbers, which mean what those who take them have agreed on.
+//! Advisory locks: locks on integer keys whose meaning is defined by the application.
 
 use serde::{Deserialize, Serialize};
 
-/// What is locked. One number and two never mean the same.
+/// The key of an advisory lock. One-part and two-part keys never conflict with each other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum AdvisoryKey {
-    /// A number.
+    /// A single 64-bit key.
     One(i64),
-    /// Two smaller ones.
+    /// A pair of 32-bit keys.
     Two(i32, i32),
 }
 
-/// A lock that a session takes. Its own locks never disturb it.
+/// An advisory lock requested by a session. Locks of the same session never conflict.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct AdvisoryLock {
-    /// What it is on.
+    /// The locked key.
     pub key: AdvisoryKey,
-    /// Whether others may have it shared as well.
+    /// True for a shared lock, false for an exclusive one.
     pub shared: bool,
-    /// The session, among those of its node.
+    /// The session's ID, unique within its node.
     pub session: u64,
-    /// Tells a lock from an earlier one of the same session on the same key.
+    /// A sequence number that distinguishes this lock from the session's earlier locks on the same key.
     pub number: u64,
 }

@@ -1,30 +1,31 @@
-//! Brokers: servers that keep topics as partitions of numbered records, as Kafka does.
+//! Message brokers such as Kafka, which store topics as partitions of numbered records.
 //!
-//! Invariant: a reader gives each committed record from its offsets on, once and in its partition's order, or fails. It skips nothing, and
-//! keeps no position at the broker: that belongs to whoever commits what was made of the records.
+//! Invariant: starting from its offsets, a reader returns each committed record exactly once and in partition order, or
+//! fails. It never skips records and stores no position on the broker. The caller commits the offsets together with its
+//! results.
 
 use atoll_macros::dyn_async;
 use atoll_model::Result;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A record that is to be sent.
+/// A record to send.
 #[derive(Clone, Debug)]
 pub struct NewRecord {
-    /// Records of one key go to one partition; those without, to the first.
+    /// The record key. Records with the same key go to the same partition, and records without one go to the first.
     pub key: Option<String>,
-    /// What it says.
+    /// The payload.
     pub value: String,
 }
 
-/// A record that was read.
+/// A record read from a broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its partition.
+    /// The partition that holds the record.
     pub partition: i32,
-    /// Its number there.
+    /// The record's offset in its partition.
     pub offset: i64,
-    /// Its timestamp: microseconds since 1970.
+    /// The record's timestamp, in microseconds since the Unix epoch.
     pub time: i64,
     /// The record's key, if it has one.
     pub key: Option<Vec<u8>>,
@@ -32,43 +33,46 @@ pub struct Record {
     pub value: Option<Vec<u8>>,
 }
 
-/// What a reader has come to.
+/// The result of one fetch.
 #[derive(Debug)]
 pub struct Fetched {
-    /// The next records: a bounded number, or none, if none came for a moment.
+    /// A bounded batch of records. Empty if none arrived within a short wait.
     pub records: Vec<Record>,
-    /// For each partition, the offset before which all is read. Not every offset has a record.
+    /// For each partition, the offset below which all records have been read. Offsets may have gaps.
     pub offsets: Vec<i64>,
-    /// It has been at the end of every partition.
+    /// True if the reader has reached the end of every partition.
     pub caught_up: bool,
 }
 
-/// A broker. Each call may fail with `SiteUnavailable`, `InvalidPassword`, `InsufficientPrivilege`, and `UndefinedObject` for a topic that is gone.
+/// A message broker client. Any call may fail with `SiteUnavailable`, `InvalidPassword` or `InsufficientPrivilege`, or
+/// with `UndefinedObject` if the topic no longer exists.
 #[dyn_async]
 pub trait Broker: Send + Sync {
-    /// Makes a topic, unless it is there. Without `retention`, it keeps its records for good.
+    /// Creates a topic unless it exists. Without `retention`, records are retained indefinitely.
     async fn create(&self, topic: &str, partitions: u32, retention: Option<Duration>) -> Result<()>;
 
-    /// For each partition, the offsets that can be read.
+    /// Returns the range of readable offsets in each partition.
     async fn extents(&self, topic: &str) -> Result<Vec<Range<i64>>>;
 
-    /// Sends records, and returns when all replicas in sync have them.
+    /// Sends records and waits until all in-sync replicas have them.
     ///
     /// # Errors
-    /// `ProgramLimit`: one is too large; `InvalidParameterValue`: the broker has rejected them;
-    /// `StatementCompletionUnknown` (indeterminate): some may have arrived. After any other, none has.
+    /// - `ProgramLimit` if a record is too large.
+    /// - `InvalidParameterValue` if the broker rejected the records.
+    /// - `StatementCompletionUnknown` (indeterminate) if some records may have been stored. After any other error, none
+    ///   were.
     async fn send(&self, topic: &str, records: Vec<NewRecord>) -> Result<()>;
 
-    /// Begins to read each partition at an offset.
+    /// Opens a reader that starts at the given offset in each partition.
     async fn read(&self, topic: &str, offsets: &[i64]) -> Result<Box<dyn Reader>>;
 }
 
-/// Reads one topic. After an error, or a call that was given up, it is of no use.
+/// A reader of one topic. It must be discarded after an error or a cancelled call.
 #[dyn_async]
 pub trait Reader: Send {
-    /// Goes on.
+    /// Fetches the next batch of records.
     ///
     /// # Errors
-    /// The broker's; `NotInPrerequisiteState`: an offset is not among those that it has.
+    /// Any [`Broker`] error, or `NotInPrerequisiteState` if an offset is outside the broker's readable range.
     async fn fetch(&mut self) -> Result<Fetched>;
 }

@@ -1,4 +1,4 @@
-//! What the query layer sees of the node: the catalog, what it knows of the cluster, and the way to a [`Transaction`].
+//! The query layer's interface to the node: the catalog, cluster state and [`Transaction`]s.
 
 mod services;
 mod transaction;
@@ -15,12 +15,12 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Tells a data directory from its copies.
+/// The identity of a data directory, which distinguishes it from copies of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DataDirectory {
-    /// Differs between directories that are in use at the same time. Changes when the machine restarts.
+    /// An ID that differs between directories in concurrent use. It changes when the machine restarts.
     pub id: u64,
-    /// When a standalone server last started with a changed `id`, in microseconds since 1970.
+    /// The last time that a standalone server started with a changed `id`, in microseconds since the Unix epoch.
     pub relocated_at: Option<i64>,
 }
 
@@ -28,25 +28,25 @@ pub struct DataDirectory {
 ///
 /// The services belong to the current term. Request one for each operation instead of storing it.
 pub trait Cluster: Send + Sync {
-    /// The newest committed catalog.
+    /// Returns the latest committed catalog.
     fn catalog(&self) -> Arc<Catalog>;
 
-    /// Begins a transaction. Cheap: sites are opened at the first use.
+    /// Begins a transaction. This is cheap because branches are opened on first use.
     fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction>;
 
-    /// Whether this node sees to what is done once for all nodes.
+    /// Returns true if this node is the cluster coordinator, which runs the cluster-wide tasks.
     fn leads(&self) -> bool;
 
-    /// The term of the nodes that run transactions; 0 for a process by itself. Sessions' advisory locks end with it.
+    /// Returns the current cluster term, or 0 on a standalone server. Advisory locks are lost when the term ends.
     fn term(&self) -> u64;
 
-    /// The nodes of the cluster, for `atoll.nodes`; none, if this process is a database by itself.
+    /// Returns the nodes of the cluster, for `atoll.nodes`. Empty on a standalone server.
     fn nodes(&self) -> Vec<NodeInfo>;
 
-    /// The identity of this server's data directory, if it is known.
+    /// Returns the identity of this server's data directory, if known.
     fn data_directory(&self) -> Option<DataDirectory>;
 
-    /// Whether all copies of a leaderless table's fragment are known to have what a clock covers.
+    /// Returns true if all replicas of a leaderless fragment are known to have every change that the clock covers.
     fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool;
 
     /// Returns the properties of sites.
@@ -68,141 +68,143 @@ pub trait Cluster: Send + Sync {
     fn splitter(&self) -> Arc<dyn Splitter>;
 }
 
-/// A node of the cluster, as another one knows it.
+/// The state of a cluster node, as observed by this node.
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
-    /// Its number.
+    /// The node's ID.
     pub node: NodeId,
-    /// Whether it is the one that was asked.
+    /// True if this is the local node.
     pub is_this: bool,
-    /// Where other nodes reach it.
+    /// The address at which other nodes reach it.
     pub address: String,
-    /// What the failure detector says: `alive`, `suspect`, `down` or `left`.
+    /// The failure detector's verdict: `alive`, `suspect`, `down` or `left`.
     pub state: &'static str,
-    /// In which epoch it is the one that sees to what concerns all nodes: locks between them, recovery, copies that are built. `None`: it is another one.
+    /// The epoch in which the node is the coordinator, which manages cross-node locks, recovery and backfills. `None`
+    /// if it is not the coordinator.
     pub coordinates: Option<u64>,
-    /// Whether it leads the replicated catalog.
+    /// True if the node is the Raft leader of the replicated catalog.
     pub leads: bool,
-    /// How many entries of the catalog's log it has yet to get, as the node that leads has said of late. `None`: it does not reach that node.
+    /// The number of catalog log entries that the node has yet to receive, as last reported by the leader. `None` if it
+    /// cannot reach the leader.
     pub lag: Option<u64>,
-    /// How long a question to it and the answer take, where that was measured.
+    /// The round-trip time to the node, if measured.
     pub round_trip: Option<Duration>,
-    /// For how long it has been up.
+    /// The time since the node started.
     pub uptime: Duration,
-    /// How many of its runs ended without leaving.
+    /// The number of its incarnations that ended without a clean shutdown.
     pub crashes: u32,
 }
 
 impl NodeInfo {
-    /// The state of a node that is heard.
+    /// The state of a node whose heartbeats are arriving.
     pub const ALIVE: &'static str = "alive";
-    /// That of one that was not heard for long.
+    /// The state of a node whose heartbeats have stopped for a long time.
     pub const DOWN: &'static str = "down";
-    /// That of one that has said goodbye.
+    /// The state of a node that has shut down cleanly.
     pub const LEFT: &'static str = "left";
 }
 
-/// A fragment that is to be moved.
+/// A request to move a fragment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoveOrder {
-    /// Its table.
+    /// The table's name.
     pub table: String,
-    /// Its name.
+    /// The fragment's name.
     pub fragment: String,
-    /// The site of the copy that moves; `None`: the only one.
+    /// The source site. May be `None` if the fragment has only one replica.
     pub from: Option<String>,
-    /// Where it goes.
+    /// The target site.
     pub to: String,
-    /// Whether the caller waits until it is there.
+    /// True if the call waits for the move to finish.
     pub wait: bool,
 }
 
-/// Fragments that are to be moved between nodes.
+/// A request to move fragments between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebalanceOrder {
-    /// The node that is to be left with nothing; `None`: all are to have their part.
+    /// The node to drain, or `None` to balance all nodes.
     pub leaving: Option<NodeId>,
-    /// Whether it is no member of the cluster afterwards.
+    /// True if the drained node is then removed from the cluster.
     pub remove: bool,
-    /// Whether the caller waits until that is so.
+    /// True if the call waits for completion.
     pub wait: bool,
 }
 
-/// A copy that is being built, or was of late.
+/// The status of a current or recent replica backfill.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MoveInfo {
     /// The table.
     pub table: String,
     /// The fragment.
     pub fragment: String,
-    /// The copy in whose place it comes; `None`: it was set aside, and catches up.
+    /// The site of the replica being replaced, or `None` for a stale replica that is catching up.
     pub source: Option<String>,
-    /// Where it is.
+    /// The site of the replica being backfilled.
     pub target: String,
-    /// How far it is.
+    /// The current phase.
     pub state: Cow<'static, str>,
-    /// Rows looked at so far, in this pass.
+    /// The number of rows scanned in the current pass.
     pub rows: u64,
-    /// About how many rows there are.
+    /// The estimated total number of rows.
     pub rows_estimated: u64,
-    /// Rows that had to be written.
+    /// The number of rows that had to be written.
     pub rows_written: u64,
-    /// When it began: microseconds since 1970.
+    /// The start time, in microseconds since the Unix epoch.
     pub began: Option<i64>,
-    /// What has held it up last, or ended it.
+    /// The last error that delayed or ended the backfill.
     pub last_error: Option<String>,
 }
 
-/// One transaction.
+/// The status of a transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TransactionInfo {
-    /// Its number in this process, if it began there.
+    /// The transaction's ID, if it began in this process.
     pub id: Option<u64>,
-    /// The name under which its branches are prepared, once it is being committed over several participants.
+    /// The name under which its branches are prepared. Set once a multi-participant commit has started.
     pub name: Option<String>,
-    /// How far it is.
+    /// The current state.
     pub state: TransactionState,
-    /// The sites (the embedded ones as one) at which it takes part.
+    /// The participating sites. All embedded sites count as one.
     pub participants: Vec<String>,
-    /// Those that have yet to apply what was decided.
+    /// The participants that have not yet applied the decision.
     pub pending: Vec<String>,
-    /// When it began, or its commit did where only that is known: microseconds since 1970.
+    /// The start time of the transaction, or of its commit if only that is known, in microseconds since the Unix epoch.
     pub began: Option<i64>,
-    /// Its isolation.
+    /// The isolation level.
     pub isolation: Option<Isolation>,
-    /// Whether it has written.
+    /// True if the transaction has written anything.
     pub has_writes: bool,
 }
 
-/// A transaction's node, unless that is this one, and its number there.
+/// A transaction's node (`None` for the local node) and its ID on that node.
 pub type TransactionAt = (Option<NodeId>, u64);
 
-/// A copy that a statement has read or written.
+/// A replica that a statement has read or written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Use {
-    /// Its fragment.
+    /// The replica's fragment.
     pub fragment: FragmentId,
-    /// Its site.
+    /// The replica's site.
     pub site: SiteId,
-    /// Whether it was written.
+    /// True if the statement wrote to it.
     pub writes: bool,
 }
 
-/// How far a transaction is.
+/// The state of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TransactionState {
-    /// It is open.
+    /// Open.
     Active,
-    /// Its participants are asked whether they can commit.
+    /// In the prepare phase of two-phase commit.
     Preparing,
-    /// It is decided to commit, and not yet applied everywhere.
+    /// Committed, but not yet applied by all participants.
     Committed,
-    /// It is being rolled back.
+    /// Being rolled back.
     RollingBack,
 }
 
 impl TransactionState {
-    /// As views show it.
+    /// Returns the name shown in system views.
     pub fn name(self) -> &'static str {
         match self {
             TransactionState::Active => "active",
@@ -213,40 +215,40 @@ impl TransactionState {
     }
 }
 
-/// A branch that is prepared at a site, or a site that cannot be asked.
+/// A prepared branch on a site, or a site that could not be queried.
 #[derive(Clone, Debug)]
 pub struct InDoubt {
     /// The site.
     pub site: String,
-    /// The branch; `None`: the site could not be asked.
+    /// The branch, or `None` if the site could not be queried.
     pub branch: Option<PreparedBranch>,
-    /// The transaction that it is part of, if the name is one of Atoll's.
+    /// The branch's transaction, if the branch name is in Atoll's format.
     pub transaction: Option<String>,
-    /// Who prepared it.
+    /// The server that prepared the branch.
     pub owner: Option<&'static str>,
-    /// What is to become of it, or was decided; `None`: that is not known here.
+    /// The commit decision, or `None` if this node has no record of it.
     pub decision: Option<&'static str>,
-    /// Why the site could not be asked.
+    /// The reason why the site could not be queried.
     pub problem: Option<String>,
 }
 
-/// A transaction over several sites that has ended.
+/// A finished multi-site transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EndedTransaction {
-    /// Its name.
+    /// The transaction's name.
     pub name: String,
-    /// Whether it has committed.
+    /// True if it committed.
     pub committed: bool,
-    /// The sites (the embedded ones as one) at which it took part.
+    /// The participating sites. All embedded sites count as one.
     pub participants: Vec<String>,
-    /// When its commit began: microseconds since 1970.
+    /// The time at which its commit started, in microseconds since the Unix epoch.
     pub began: Option<i64>,
-    /// When the last participant had applied it.
+    /// The time at which the last participant applied the decision.
     pub ended: i64,
-    /// Why it was rolled back, or who has ended it.
+    /// The reason for a rollback, or a note on how the transaction was resolved.
     pub reason: Option<String>,
-    /// When it has committed, as a cluster counts time: of two commits of which one had ended before the other began, or which have written the same row, the later one has the greater
-    /// timestamp. `None`: there were none to be had, or the process is a database by itself.
+    /// The cluster-wide commit timestamp. If one commit finished before another began, or both wrote the same row, the
+    /// later one has the greater timestamp. `None` if no timestamp was available, and on a standalone server.
     #[serde(skip)]
     pub timestamp: Option<Timestamp>,
 }

@@ -1,12 +1,15 @@
-//! Digests: numbers by which two copies are known to hold the same rows, without the rows being sent.
+//! Digests for comparing the rows of two replicas without transferring them.
 //!
-//! A row's *canonical text* has, for each column in the table's order, `N` for NULL, or else the length of the value's text in bytes, a colon,
-//! and that text as [`atoll_model::text`] writes it, `char(n)` without its padding and zero without a sign. Lengths keep columns apart, so no two rows
-//! share a text. A row's hash is the first [`HASH_DIGITS`] hexadecimal digits of the text's SHA-256, as a number; a digest is the number
-//! of rows and the sum of their hashes. Rows may come in any order, and digests of parts add up to that of the whole.
+//! A row's *canonical text* concatenates its columns in table order. NULL is written as `N`. Any other value is written
+//! as the byte length of its text, a colon, and the text in the format of [`atoll_model::text`], with `char(n)`
+//! unpadded and zero unsigned. The length prefixes ensure that different rows have different texts.
 //!
-//! Invariant: an engine that computes a digest in its own SQL gets what this file gets for the same rows. That different rows have the
-//! same digest happens by accident only, once in 2^60 times; nobody is kept from making such rows on purpose.
+//! A row's hash is the number formed by the first [`HASH_DIGITS`] hexadecimal digits of the SHA-256 of that text. A
+//! digest consists of the row count and the sum of the hashes. It is independent of row order, and the digests of
+//! disjoint parts add up to the digest of the whole.
+//!
+//! Invariant: an engine that computes a digest in its own SQL gets the same result as this module. Accidental
+//! collisions have a probability of 2^-60. The digest does not protect against deliberate collisions.
 
 use crate::rows::value_at;
 use crate::session::BatchStream;
@@ -15,23 +18,23 @@ use atoll_model::{Result, SqlType, Value, text};
 use futures::TryStreamExt as _;
 use serde::{Deserialize, Serialize};
 
-/// Hexadecimal digits of a hash that are used. Such a number fits a signed one of 64 bits, in every engine.
+/// The number of hexadecimal digits used from each hash. The result fits in a signed 64-bit integer in every engine.
 pub const HASH_DIGITS: usize = 15;
 
-/// Rows that are read at once where a site does not compute digests itself.
+/// The scan batch size for sites that do not compute digests themselves.
 const BATCH: usize = 1024;
 
 /// The digest of a set of rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Digest {
-    /// How many there are.
+    /// The number of rows.
     pub rows: u64,
-    /// The sum of their hashes. It cannot overflow: 2^64 rows would not do it.
+    /// The sum of the row hashes. It cannot overflow, even with 2^64 rows.
     pub sum: u128,
 }
 
 impl Digest {
-    /// Adds a row, by its canonical text.
+    /// Adds a row, given its canonical text.
     pub fn add(&mut self, canonical: &[u8]) {
         let hash = ring::digest::digest(&ring::digest::SHA256, canonical);
         let mut first = [0; 8];
@@ -40,14 +43,14 @@ impl Digest {
         self.sum += u128::from(u64::from_be_bytes(first) >> (64 - 4 * HASH_DIGITS));
     }
 
-    /// The digest of both sets of rows together.
+    /// Returns the digest of both sets of rows combined.
     #[must_use]
     pub fn plus(self, other: Digest) -> Digest {
         Digest { rows: self.rows + other.rows, sum: self.sum + other.sum }
     }
 }
 
-/// Appends a row's canonical text; the types are those of its columns.
+/// Appends a row's canonical text, given the type and value of each column.
 pub fn write_canonical<'a>(values: impl IntoIterator<Item = (&'a SqlType, &'a Value)>, out: &mut Vec<u8>) {
     let mut written = vec![];
     for (ty, value) in values {
@@ -69,10 +72,10 @@ pub fn write_canonical<'a>(values: impl IntoIterator<Item = (&'a SqlType, &'a Va
     }
 }
 
-/// A zero has no sign: not all engines keep it.
+/// Replaces negative zero with positive zero, because not all engines preserve the sign.
 fn without_negative_zero(value: &Value) -> Value {
     match value {
-        // Adding zero changes nothing else, be it infinite or no number.
+        // Adding zero leaves every other value unchanged, including infinities and NaN.
         Value::Float4(v) => Value::Float4(v + 0.0),
         Value::Float8(v) => Value::Float8(v + 0.0),
         Value::Array(items) => Value::Array(items.iter().map(without_negative_zero).collect()),
@@ -80,7 +83,7 @@ fn without_negative_zero(value: &Value) -> Value {
     }
 }
 
-/// A scan of all columns of a range of the key.
+/// Returns a request that scans all columns in a primary key range.
 pub fn whole_rows(at: &Replica, range: &KeyRange) -> ScanRequest {
     ScanRequest {
         columns: (0..at.table.columns.len()).collect(),
@@ -92,10 +95,10 @@ pub fn whole_rows(at: &Replica, range: &KeyRange) -> ScanRequest {
     }
 }
 
-/// The digest of what such a scan gives.
+/// Computes the digest of the rows from a [`whole_rows`] scan.
 ///
 /// # Errors
-/// Those of the scan.
+/// Any error from the scan.
 pub async fn of_scan(at: &Replica, mut batches: BatchStream) -> Result<Digest> {
     let types: Vec<&SqlType> = at.table.columns.iter().map(|column| &column.ty).collect();
     let (mut digest, mut canonical) = (Digest::default(), vec![]);
@@ -118,7 +121,7 @@ mod tests {
     fn canonical(row: &[(SqlType, Value)]) -> String {
         let mut out = vec![];
         write_canonical(row.iter().map(|(ty, value)| (ty, value)), &mut out);
-        String::from_utf8(out).expect("these values are text")
+        String::from_utf8(out).expect("canonical text should be valid UTF-8")
     }
 
     #[test]
@@ -144,7 +147,7 @@ mod tests {
         assert_eq!(of(&["1:a", "1:b"]), of(&["1:b", "1:a"]));
         assert_ne!(of(&["1:a", "1:b"]), of(&["1:a", "1:c"]));
         assert_ne!(of(&["1:a", "1:a"]), of(&["1:a"]));
-        // The first 15 digits of what sha256sum says.
+        // The first 15 digits of the output of sha256sum.
         assert_eq!(of(&["abc"]), Digest { rows: 1, sum: 0x0ba7_816b_f8f0_1cfe });
     }
 }

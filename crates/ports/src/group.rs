@@ -1,67 +1,67 @@
-//! What is shown of replica groups.
+//! Status information about replica groups.
 
 use atoll_model::{FragmentId, SiteId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// A fragment id that no catalog assigns. At an embedded site, reading any key of it returns the *restore count* of the
-/// store as a row with one `Int8`, or no row if it is zero. The count grows each time the store is found blank or rolled
-/// back. A group member that was built under another count is stale.
+/// A reserved fragment ID. On an embedded site, reading any of its keys returns the store's *restore count* as a row
+/// with one `Int8`, or no row if the count is zero. The count increases whenever the store is found to be empty or
+/// rolled back. A group member that was built under a different count is stale.
 pub const RESTORE_COUNT: FragmentId = FragmentId(0);
 
-/// A replica group, as its driver knows it now.
+/// The status of a replica group, as reported by its driver.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct GroupInfo {
-    /// Its id as a site.
+    /// The group's site ID.
     pub site: SiteId,
-    /// Its name.
+    /// The group's name.
     pub name: String,
-    /// Why it does not take commits, if it does not.
+    /// The reason why the group does not accept commits, if any.
     pub problem: Option<String>,
-    /// The member at which transactions run.
+    /// The leader, which executes transactions.
     pub leader: Option<String>,
-    /// Since when, in microseconds since 1970.
+    /// The time at which the leader took over, in microseconds since the Unix epoch.
     pub leader_since: Option<i64>,
-    /// How often a leader has begun to serve since the driver's node was started.
+    /// The number of times that a leader has taken over since the driver's node started.
     pub elections: u64,
     /// The driver's epoch.
     pub epoch: u64,
-    /// The last batch of the log that is committed.
+    /// The index of the last committed batch in the log.
     pub committed: u64,
     /// `majority` or `cabinet`.
     pub quorum: String,
-    /// How many members commit a batch.
+    /// The number of members needed to commit a batch.
     pub commit_quorum: usize,
-    /// How many members it takes to begin after a restart.
+    /// The number of members needed to open the group after a restart.
     pub seal_quorum: usize,
-    /// The policy of its elections.
+    /// The election policy.
     pub election: String,
-    /// Transactions that are prepared there.
+    /// The number of prepared transactions.
     pub in_doubt: usize,
-    /// In the order of the option `members`, then those that are leaving.
+    /// The members in the order of the `members` option, followed by those that are leaving.
     pub members: Vec<MemberInfo>,
 }
 
-/// A member of a group.
+/// The status of a group member.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct MemberInfo {
-    /// The name of its site.
+    /// The name of the member's site.
     pub name: String,
-    /// What it does.
+    /// The member's role.
     pub role: Role,
-    /// What went wrong there last, if that has not passed.
+    /// The member's most recent error, if it has not recovered.
     pub problem: Option<String>,
-    /// The last batch that it has stored.
+    /// The last batch that the member has stored.
     pub stored: u64,
-    /// The last batch that its rows show.
+    /// The last batch that the member has applied.
     pub applied: u64,
-    /// Committed batches that its rows do not show yet.
+    /// The number of committed batches that the member has not applied yet.
     pub lag: u64,
-    /// What a durable write takes there, of late.
+    /// The recent latency of a durable write.
     pub latency: Option<Duration>,
-    /// For how long it has been answering.
+    /// The time for which the member has been responsive.
     pub uptime: Duration,
-    /// How often it has stopped answering.
+    /// The number of times that the member has stopped responding.
     pub crashes: u32,
 }
 
@@ -72,23 +72,23 @@ impl MemberInfo {
     }
 }
 
-/// What a member does.
+/// The role of a group member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Role {
-    /// Transactions run there.
+    /// Executes transactions.
     Leader,
-    /// It stores the log, counts for commits, and applies them.
+    /// Stores and applies the log, and counts toward the commit quorum.
     Follower,
-    /// It has been built, and does not count until it has caught up.
+    /// Has been rebuilt, but does not count toward the quorum until it has caught up.
     Learner,
-    /// It is being built from another member.
+    /// Is being rebuilt from another member.
     Rebuilding,
-    /// It does not answer, or cannot be used.
+    /// Is unresponsive or unusable.
     Down,
 }
 
 impl Role {
-    /// As views show it.
+    /// Returns the name shown in system views.
     pub fn name(self) -> &'static str {
         match self {
             Role::Leader => "leader",
@@ -99,21 +99,21 @@ impl Role {
         }
     }
 
-    /// Whether it counts for commits.
+    /// Returns true if the member counts toward the commit quorum.
     pub fn votes(self) -> bool {
         matches!(self, Role::Leader | Role::Follower)
     }
 }
 
-/// An election that was asked for.
+/// The result of a requested election.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct GroupElection {
-    /// By which policy.
+    /// The election policy that was used.
     pub policy: String,
-    /// Who has led before.
+    /// The previous leader.
     pub before: Option<String>,
-    /// Who leads now.
+    /// The new leader.
     pub leader: String,
-    /// The members, each with its score or why it has none.
+    /// Each member with its score, or the reason why it was not eligible.
     pub candidates: Vec<(String, String)>,
 }

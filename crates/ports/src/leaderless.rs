@@ -1,6 +1,7 @@
-//! The ports of leaderless tables: to the copies in this process ([`LeaderlessStore`]), and what a session and the views see of them.
+//! Interfaces for leaderless tables: access to the local replicas ([`LeaderlessStore`]), and the state exposed to
+//! sessions and system views.
 //!
-//! Transactions write such copies through [`crate::site`] like any other.
+//! Transactions write to these replicas through [`crate::site`], as they do for other tables.
 
 use crate::site::Replica;
 use atoll_macros::dyn_async;
@@ -11,80 +12,87 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The pieces of a transfer, read as they are asked for.
+/// The chunks of a transfer, read lazily.
 pub type Pieces = Box<dyn Iterator<Item = Result<Piece>> + Send>;
 
-/// Lost updates, each with the time at which it was noticed.
+/// Lost updates, each with the time at which it was detected.
 pub type Losses = Box<dyn Iterator<Item = Result<(Loss, u64)>> + Send>;
 
-/// The copies of leaderless tables at this process's sites. Calls that change one copy must not overlap. All fail with `DataCorrupted`, `Io` or `DiskFull`, as the store does.
+/// The replicas of leaderless tables on this process's sites. Calls that modify the same replica must not overlap.
+/// Every method can fail with the store's errors: `DataCorrupted`, `Io` or `DiskFull`.
 #[dyn_async]
-#[expect(clippy::missing_errors_doc, reason = "they are the same for all")]
+#[expect(clippy::missing_errors_doc, reason = "the trait documents the errors of all methods")]
 pub trait LeaderlessStore: Send + Sync {
-    /// A timestamp since which a copy is unchanged.
+    /// Returns a timestamp since which the replica has not changed.
     fn unchanged_since(&self, at: &Replica) -> Result<u64>;
 
-    /// How far a copy is, and the timestamp at which that was so.
+    /// Returns a replica's progress and the timestamp at which it was read.
     fn standing(&self, at: &Replica) -> Result<(Standing, u64)>;
 
-    /// Whether a clock has a commit of this copy's that the copy itself has lost.
+    /// Returns true if the given clock covers a commit that originated on this replica but that the replica has lost.
     fn has_lost(&self, at: &Replica, theirs: &Clock) -> Result<bool>;
 
-    /// Begins a transfer from a copy. `None`: whoever asks lacks what is forgotten here, and has to begin anew.
+    /// Starts a transfer from a replica. Returns `None` if the requester needs data that has been purged here and must
+    /// be rebuilt from scratch.
     fn send(&self, at: &Replica, asked: &Asked) -> Result<Option<(Head, Pieces)>>;
 
-    /// Takes the next piece of a transfer, durably. Also fails with `SerializationFailure` or `LockTimeout`: then another transfer is to be asked for.
+    /// Durably applies the next chunk of a transfer. Can also fail with `SerializationFailure` or `LockTimeout`, after
+    /// which the caller must request a new transfer.
     async fn merge(&self, at: &Replica, asked: &Asked, head: &Head, piece: Piece) -> Result<()>;
 
-    /// Forgets entries of the log and tombstones. `false`: some of the latter are left for another time.
+    /// Purges log entries and tombstones. Returns false if some tombstones remain for a later call.
     async fn forget(&self, at: &Replica, forget: &Forget) -> Result<bool>;
 
-    /// Has a copy be void.
+    /// Marks a replica as void.
     async fn void(&self, at: &Replica) -> Result<()>;
 
-    /// Makes a copy void and empty, to be filled from one with this clock. Writes that only it had become lost updates.
+    /// Marks a replica as void and empties it, for a backfill from a replica with the clock `source`. Writes that only
+    /// this replica had become lost updates.
     async fn clear(&self, at: &Replica, source: &Clock) -> Result<()>;
 
-    /// Removes all that a stand-in has.
+    /// Deletes all data of a stand-in.
     async fn discard(&self, at: &Replica) -> Result<()>;
 
-    /// Enters the rows from a split or a merge in a replica's clock, if it has any. `false`: try again later.
+    /// Records the rows loaded by a split or merge, if any, in the replica's clock. Returns false if the caller should
+    /// retry later.
     async fn register_base_rows(&self, at: &Replica) -> Result<bool>;
 
-    /// Whether a stale replica has writes of its own to keep, and may do so by catching up from `source`.
+    /// Returns true if a stale replica has local writes that it can preserve by catching up from `source`.
     fn can_resume(&self, at: &Replica, source: &Standing) -> Result<bool>;
 
-    /// Trusts a stale replica that has caught up in that way.
+    /// Marks a stale replica as valid after it has caught up in this way.
     async fn trust(&self, at: &Replica) -> Result<()>;
 
-    /// Begins a transfer of all rows of a replica, even if it is void.
+    /// Starts a transfer of all rows of a replica, even if it is void.
     fn send_stale(&self, at: &Replica) -> Result<(Head, Pieces)>;
 
-    /// Makes a void replica whole with the rows that it has.
+    /// Declares a void replica complete with the rows that it has.
     async fn accept_loss(&self, at: &Replica) -> Result<()>;
 
-    /// The next records of a replica's requests after a key, which is empty at first. Returns none at the end.
+    /// Returns the next batch of a replica's request records after the key `after`, which is initially empty. Returns
+    /// an empty batch at the end.
     fn requests(&self, at: &Replica, after: &[u8]) -> Result<Vec<RequestRecord>>;
 
-    /// Durably gives a replica the requests of a fragment that its own replaces.
+    /// Durably stores the request records of a source fragment in a replica of its target fragment.
     async fn inherit_requests(&self, at: &Replica, records: &[RequestRecord]) -> Result<()>;
 
-    /// How many tombstones a copy has.
+    /// Returns the number of tombstones in a replica.
     fn tombstones(&self, at: &Replica) -> Result<u64>;
 
-    /// The lost updates of a copy's table that its site knows of.
+    /// Returns the lost updates that the replica's site has recorded for its table.
     fn losses(&self, at: &Replica) -> Result<Losses>;
 
-    /// Removes a site's old records of requests and lost updates, and those of other tables than these. `shared`: for each copy there, the time up to which all others have what it has.
+    /// Deletes a site's expired request and lost-update records, and all such records of tables not in `tables`.
+    /// `shared` holds, for each replica on the site, the time up to which all other replicas have its data.
     async fn expire(&self, site: SiteId, tables: &[RelationId], shared: &HashMap<FragmentId, u64>) -> Result<()>;
 }
 
-/// How many copies had a write when it was acknowledged.
+/// The number of acknowledgements that a write had when it completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Achieved {
-    /// Copies of the fragment.
+    /// Acknowledgements from the fragment's replicas.
     pub natural: u32,
-    /// Stand-ins.
+    /// Acknowledgements from stand-ins.
     pub hinted: u32,
 }
 
@@ -94,16 +102,17 @@ impl fmt::Display for Achieved {
     }
 }
 
-/// What a session has seen of one fragment.
+/// The state of one fragment that a session has observed.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// Nothing beyond this.
+    /// An upper bound on the changes that the session has observed.
     pub clock: Clock,
-    /// A copy that is known to have it.
+    /// A replica that is known to have all of those changes.
     pub at: Option<SiteId>,
 }
 
-/// What a session has seen and written of leaderless tables. Its transactions keep it up to date, and use no copy that lacks some of it.
+/// The changes to leaderless tables that a session has read or written. Its transactions update the clock and only use
+/// replicas that cover it.
 #[derive(Debug, Default)]
 pub struct SessionClock(Mutex<Known>);
 
@@ -114,20 +123,20 @@ struct Known {
 }
 
 impl SessionClock {
-    /// Fragments that a text may name.
+    /// The maximum number of fragments in a serialized clock.
     const MOST: usize = 1 << 16;
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        // Nothing that is done under the lock leaves it half changed.
+        // No critical section leaves the state inconsistent, so poisoning can be ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What it has seen of a fragment.
+    /// Returns the state of a fragment that the session has observed.
     pub fn of(&self, fragment: FragmentId) -> Seen {
         self.known().seen.get(&fragment).cloned().unwrap_or_default()
     }
 
-    /// It has seen more. `at`: a copy that has the clock.
+    /// Records that the session has observed `clock`. `at` is a replica that covers it, if known.
     pub fn saw(&self, fragment: FragmentId, clock: &Clock, at: Option<SiteId>) {
         let mut known = self.known();
         let seen = known.seen.entry(fragment).or_default();
@@ -139,27 +148,28 @@ impl SessionClock {
         seen.clock.join(clock);
     }
 
-    /// It has seen nothing.
+    /// Clears all observations.
     pub fn reset(&self) {
         self.known().seen.clear();
     }
 
-    /// Forgets what need not be demanded of any copy.
+    /// Removes the entries that all replicas already cover.
     pub fn prune(&self, is_everywhere: impl Fn(FragmentId, &Clock) -> bool) {
         self.known().seen.retain(|fragment, seen| !is_everywhere(*fragment, &seen.clock));
     }
 
-    /// What its last commit that wrote has achieved at the fragment where that was least; `None`: it wrote no leaderless table.
+    /// Returns the lowest acknowledgement count of any fragment in the session's last writing commit, or `None` if it
+    /// wrote to no leaderless table.
     pub fn achieved(&self) -> Option<Achieved> {
         self.known().achieved
     }
 
-    /// A commit has written.
+    /// Records the acknowledgement count of a writing commit.
     pub fn wrote(&self, achieved: Option<Achieved>) {
         self.known().achieved = achieved;
     }
 
-    /// What it has seen: `fragment.site.position.site.position-fragment…`, in hexadecimal numbers.
+    /// Serializes the clock as `fragment.site.position.site.position-fragment…`, with hexadecimal numbers.
     pub fn text(&self) -> String {
         let of = |(fragment, seen): (&FragmentId, &Seen)| {
             let positions = seen.clock.iter().map(|(site, position)| format!(".{:x}.{position:x}", site.0));
@@ -168,7 +178,7 @@ impl SessionClock {
         self.known().seen.iter().map(of).collect::<Vec<_>>().join("-")
     }
 
-    /// What such a text says, if it is one.
+    /// Parses the output of [`SessionClock::text`]. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Vec<(FragmentId, Clock)>> {
         let of = |part: &str| {
             let numbers: Vec<u64> = part.split('.').map(|n| u64::from_str_radix(n, 16).ok()).collect::<Option<_>>()?;
@@ -182,35 +192,35 @@ impl SessionClock {
     }
 }
 
-/// A copy or a stand-in, for the views.
+/// The status of a replica or stand-in, for system views.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CopyInfo {
-    /// Its fragment.
+    /// The replica's fragment.
     pub fragment: FragmentId,
-    /// Its site.
+    /// The replica's site.
     pub site: SiteId,
-    /// How far it is, or was when it was last heard of.
+    /// The replica's current or last reported progress.
     pub standing: Standing,
-    /// `None`: its node does not answer.
+    /// The replica's counters, or `None` if its node does not respond.
     pub counts: Option<CopyCounts>,
 }
 
-/// What a copy's own node knows of it.
+/// Counters that only the replica's own node tracks.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct CopyCounts {
-    /// Deletions that it has not forgotten.
+    /// The number of tombstones that have not been purged.
     pub tombstones: u64,
-    /// Rows that transfers have brought since the node started.
+    /// The number of rows received in transfers since the node started.
     pub received_rows: u64,
-    /// Bytes of those transfers.
+    /// The size of those transfers in bytes.
     pub received_bytes: u64,
 }
 
-/// A lost update, for the view.
+/// A lost update, for the system view.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LostUpdate {
-    /// What was lost.
+    /// The discarded write.
     pub loss: Loss,
-    /// When that was noticed, in microseconds since 1970.
+    /// The time at which it was detected, in microseconds since the Unix epoch.
     pub noticed: u64,
 }

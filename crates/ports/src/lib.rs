@@ -1,7 +1,12 @@
-//! Atoll's traits at its edges.
+//! The traits that connect Atoll's layers.
 //!
-//! Invariant: a trait here is the whole of what one side may know of the other: `front` speaks to [`session`], `query` to
-//! [`cluster`], the node's transactions to [`site`], nodes to each other through [`transport`], `front` and `query` to places of [`objects`]; [`query`] is what is handed down to sites as a whole. Each has its contract in its documentation.
+//! Invariant: layers depend on each other only through these traits, each of which documents its contract.
+//!
+//! - `front` uses [`session`].
+//! - `query` uses [`cluster`].
+//! - A node's transactions use [`site`], and [`query`] describes the queries that are pushed down to sites.
+//! - Nodes communicate through [`transport`].
+//! - `front` and `query` access object stores through [`objects`].
 
 pub mod advisory;
 pub mod broker;

@@ -1,4 +1,4 @@
-//! Objects: bytes under a name, written once and never changed, as files of this process or at an object store.
+//! Object stores, which hold named, immutable byte strings in local files or in a remote service.
 
 use atoll_macros::dyn_async;
 use atoll_model::Result;
@@ -6,10 +6,10 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use std::ops::Range;
 
-/// An object's bytes, in pieces.
+/// The content of an object, as a stream of chunks.
 pub type ObjectBytes = BoxStream<'static, Result<Bytes>>;
 
-/// A place of objects.
+/// An object store.
 #[dyn_async]
 pub trait ObjectStore: Send + Sync {
     /// Checks that a remote store is reachable and accepts the credentials.
@@ -20,33 +20,34 @@ pub trait ObjectStore: Send + Sync {
         Ok(())
     }
 
-    /// Writes an object under a name that has none. It is there as a whole, and stays over a crash, when this returns; if it fails, or is given up, nothing is there under that name.
+    /// Writes an object under an unused name. On success the object is complete and durable. If the call fails or is
+    /// cancelled, no object exists under that name.
     ///
     /// # Errors
-    /// That of the bytes; `DiskFull`, `Io`, `SiteUnavailable`.
+    /// Any error from `bytes`, or `DiskFull`, `Io` or `SiteUnavailable`.
     async fn write(&self, name: &str, bytes: ObjectBytes) -> Result<()>;
 
-    /// A part of an object.
+    /// Reads a byte range of an object.
     ///
     /// # Errors
-    /// `NoRow`: there is none of that name; `Io`, here or in the stream: it has less; `SiteUnavailable`.
+    /// `NoRow` if the object does not exist. `Io`, from the call or the stream, if it is too short. `SiteUnavailable`.
     async fn read(&self, name: &str, range: Range<u64>) -> Result<ObjectBytes>;
 
-    /// Removes an object, if it is there.
+    /// Removes an object if it exists.
     ///
     /// # Errors
     /// `Io`, `SiteUnavailable`.
     async fn remove(&self, name: &str) -> Result<()>;
 
-    /// All objects, and what writes that were given up have left.
+    /// Lists all objects, including the remains of cancelled writes.
     fn list(&self) -> BoxStream<'static, Result<ObjectEntry>>;
 }
 
-/// An object in a list.
+/// An entry in an object listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectEntry {
-    /// Its name.
+    /// The object's name.
     pub name: String,
-    /// When it was written: microseconds since 1970.
+    /// The time at which it was written, in microseconds since the Unix epoch.
     pub written: i64,
 }

@@ -1,61 +1,61 @@
-//! What a site can be asked in one statement: a block of the relational algebra over copies that lie there together.
+//! Queries that are pushed down to a site: one relational block over replicas stored on that site.
 //!
-//! The engine hands down what a site can do, the site puts it into its dialect. A block is one SELECT: sources joined, filtered, grouped or
-//! looked at through windows, sorted, cut off.
+//! The engine builds the block and the site translates it into its SQL dialect. A block is a single SELECT with joins,
+//! filters, grouping or window functions, ordering and a limit.
 //!
-//! Invariant: a site that takes a query answers as the engine would, or fails. What it would answer otherwise (an order of text, a
-//! division, a comparison regardless of case) it refuses, or writes so that it means the same.
+//! Invariant: a site that accepts a query either returns the same result as the engine or fails. Where its semantics
+//! differ, as in text ordering, division or case-insensitive comparison, it rejects the query or rewrites it to match.
 
 use crate::site::Replica;
 use atoll_model::{FragmentId, SqlType, Value};
 use serde::{Deserialize, Serialize};
 
-/// A query over copies at one site. `R`: how a copy is told.
+/// A query over replicas on one site. `R` is the type that identifies a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SiteQuery<R = Replica> {
-    /// What is read, joined from left to right; never empty.
+    /// The sources, joined from left to right. Never empty.
     pub sources: Vec<Source<R>>,
-    /// Conditions on rows, all of which hold.
+    /// The conjuncts of the WHERE clause.
     pub filter: Vec<SiteExpr>,
-    /// What rows are grouped by; `Some` of nothing: they make one group, which is there without rows as well. `None`: not at all.
+    /// The GROUP BY keys, or `None` for no aggregation. An empty list produces one group, even without input rows.
     pub group: Option<Vec<SiteExpr>>,
-    /// Conditions on groups, all of which hold.
+    /// The conjuncts of the HAVING clause.
     pub having: Vec<SiteExpr>,
-    /// The columns of the answer; may be empty (only the number of rows counts).
+    /// The result columns. May be empty if only the row count matters.
     pub outputs: Vec<Output>,
-    /// The order of the answer.
+    /// The ORDER BY keys.
     pub order: Vec<SortKey>,
-    /// Rows to leave out at the beginning.
+    /// The number of leading rows to skip.
     pub offset: u64,
-    /// Rows at most.
+    /// The maximum number of rows to return.
     pub limit: Option<u64>,
     /// Rows per batch.
     pub batch_size: usize,
 }
 
-/// A table in FROM, as far as it is at the site.
+/// A FROM item: the fragments of one table that are read on the site.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Source<R = Replica> {
-    /// A copy.
+    /// The replica to read.
     pub replica: R,
-    /// Other fragments of the same table whose copies are read as well. Only of sites that take several at once.
+    /// Additional fragments of the same table to read. Only used with sites that can scan several fragments at once.
     pub beside: Vec<FragmentId>,
-    /// How it is joined with those before it.
+    /// The join with the preceding sources.
     pub join: SourceJoin,
 }
 
 impl Source {
-    /// The fragments whose copies are read.
+    /// Returns all fragments that the source reads.
     pub fn fragments(&self) -> impl Iterator<Item = FragmentId> {
         std::iter::once(self.replica.fragment).chain(self.beside.iter().copied())
     }
 }
 
 impl<R> SiteQuery<R> {
-    /// The same query, its copies told in another way.
+    /// Converts each replica reference with `map`.
     ///
     /// # Errors
-    /// Those of `tell`.
+    /// Returns the first error from `map`.
     pub fn map_replicas<S, E>(self, mut map: impl FnMut(R) -> Result<S, E>) -> Result<SiteQuery<S>, E> {
         let SiteQuery { sources, filter, group, having, outputs, order, offset, limit, batch_size } = self;
         let source = |Source { replica, beside, join }| Ok(Source { replica: map(replica)?, beside, join });
@@ -64,38 +64,38 @@ impl<R> SiteQuery<R> {
     }
 }
 
-/// How a source is joined with those before it.
+/// The join of a source with the preceding sources.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SourceJoin {
-    /// It is the first.
+    /// No join, because this is the first source.
     First,
-    /// The pairs for which all conditions hold.
+    /// An inner join on the conjunction of these conditions.
     Inner(Vec<SiteExpr>),
-    /// As `Inner`, and what is before it with NULLs where no pair is.
+    /// A left outer join on the conjunction of these conditions.
     Left(Vec<SiteExpr>),
 }
 
-/// A column of the answer.
+/// A result column.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Output {
-    /// Its value.
+    /// The column's expression.
     pub expr: SiteExpr,
-    /// Its name and type, as the engine knows it.
+    /// The column's name in the engine's plan.
     pub name: String,
-    /// Its type.
+    /// The column's type.
     pub ty: SqlType,
-    /// May be NULL.
+    /// True if the column may be NULL.
     pub nullable: bool,
 }
 
-/// One key of an order.
+/// An ORDER BY key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SortKey {
-    /// What is compared; text by its bytes.
+    /// The sort expression. Text is compared in byte order.
     pub expr: SiteExpr,
-    /// Backwards.
+    /// True for DESC.
     pub descending: bool,
-    /// Where NULLs go.
+    /// True for NULLS FIRST.
     pub nulls_first: bool,
 }
 
@@ -108,65 +108,65 @@ pub enum SiteExpr {
         source: usize,
         /// Position in the table.
         position: usize,
-        /// Its type.
+        /// The column's type.
         ty: SqlType,
     },
     /// A constant.
     Value(SqlType, Value),
-    /// A comparison of two values of types that compare; text by its bytes.
+    /// A comparison of two values of comparable types. Text is compared in byte order.
     Compare(Comparison, Box<SiteExpr>, Box<SiteExpr>),
-    /// All hold, with SQL's three values.
+    /// Conjunction, in three-valued logic.
     And(Vec<SiteExpr>),
-    /// One holds.
+    /// Disjunction.
     Or(Vec<SiteExpr>),
-    /// Does not hold.
+    /// Negation.
     Not(Box<SiteExpr>),
     /// `IS NULL`.
     IsNull(Box<SiteExpr>),
     /// `expr IN (list)`.
     In(Box<SiteExpr>, Vec<SiteExpr>),
-    /// `expr LIKE pattern`, with backslash as escape and attention to case.
+    /// `expr LIKE pattern`, case-sensitive and with backslash as the escape character.
     Like(Box<SiteExpr>, Box<SiteExpr>),
-    /// Arithmetic whose operands are of the type of the result. Overflow is an error.
+    /// An arithmetic operation whose operands have the result type. Overflow is an error.
     Arithmetic(Arithmetic, Box<SiteExpr>, Box<SiteExpr>, SqlType),
     /// `CASE WHEN condition THEN value … ELSE value END`.
     Case {
         /// Conditions with their values.
         branches: Vec<(SiteExpr, SiteExpr)>,
-        /// The value where none holds; `None`: NULL.
+        /// The ELSE value. `None` means NULL.
         otherwise: Option<Box<SiteExpr>>,
-        /// The values' type.
+        /// The result type.
         ty: SqlType,
     },
-    /// The first that is not NULL.
+    /// `COALESCE`: the first value that is not NULL.
     Coalesce(Vec<SiteExpr>, SqlType),
-    /// A number as a wider one.
+    /// A cast of a number to a wider type.
     Widen(Box<SiteExpr>, SqlType),
-    /// An aggregate over the rows of a group; `None`: `count(*)`.
+    /// An aggregate over the rows of a group.
     Aggregate {
-        /// What is computed.
+        /// The aggregate function.
         function: Aggregate,
-        /// Of which values; NULLs are left out.
+        /// The argument, or `None` for `count(*)`. NULLs are ignored.
         argument: Option<Box<SiteExpr>>,
-        /// Of different values only.
+        /// True for DISTINCT.
         distinct: bool,
         /// The result's type.
         ty: SqlType,
     },
-    /// A function of a row among the rows of its partition; of a query that does not group.
+    /// A window function. Only allowed in queries without grouping.
     Window {
-        /// What is computed.
+        /// The window function.
         function: WindowFunction,
-        /// Rows that have these in common are a partition; NULLs are alike.
+        /// The PARTITION BY keys. NULLs compare equal.
         partition: Vec<SiteExpr>,
-        /// The order of a partition's rows.
+        /// The ORDER BY keys within a partition.
         order: Vec<SortKey>,
         /// The result's type.
         ty: SqlType,
     },
 }
 
-/// Functions of a row among others.
+/// Window functions that sites can compute.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum WindowFunction {
     /// `row_number`
@@ -175,7 +175,8 @@ pub enum WindowFunction {
     Rank,
     /// `dense_rank`
     DenseRank,
-    /// An aggregate of a value, or `count(*)`: over the partition, or, if that has an order, over its rows up to the last peer of this one.
+    /// An aggregate of a value, or `count(*)`. The frame is the whole partition or, with ORDER BY, extends to the
+    /// current row's last peer.
     Aggregate(Aggregate, Option<Box<SiteExpr>>),
 }
 
@@ -196,7 +197,8 @@ pub enum Comparison {
     GreaterOrEqual,
 }
 
-/// Arithmetic that is the same everywhere. Division is not: engines differ in its scale and in what zero does.
+/// Arithmetic operators that behave identically in all engines. Division is excluded because engines differ in its
+/// result scale and in division by zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Arithmetic {
     /// `+`
@@ -214,9 +216,9 @@ pub enum Aggregate {
     Count,
     /// `sum`
     Sum,
-    /// `min`; of text, by its bytes.
+    /// `min`. Text is compared in byte order.
     Min,
-    /// `max`; of text, by its bytes.
+    /// `max`. Text is compared in byte order.
     Max,
     /// `bool_and`
     Every,
@@ -225,7 +227,7 @@ pub enum Aggregate {
 }
 
 impl SiteExpr {
-    /// The type of its values.
+    /// Returns the expression's type.
     pub fn ty(&self) -> SqlType {
         match self {
             SiteExpr::Column { ty, .. }
@@ -246,12 +248,12 @@ impl SiteExpr {
         }
     }
 
-    /// Whether a row's value depends on other rows of a window.
+    /// Returns true if the expression contains a window function.
     pub fn has_window(&self) -> bool {
         matches!(self, SiteExpr::Window { .. }) || self.parts().into_iter().any(SiteExpr::has_window)
     }
 
-    /// What it is made of.
+    /// Returns the direct subexpressions.
     pub fn parts(&self) -> Vec<&SiteExpr> {
         match self {
             SiteExpr::Column { .. } | SiteExpr::Value(..) => vec![],

@@ -1,10 +1,11 @@
-//! What an operator can ask for when replicas are damaged or lost. Objects are named as in the statement.
+//! Operator commands for repairing damaged or lost replicas. Objects are identified by the names given in the
+//! statement.
 //!
-//! Invariant: these types travel between nodes, so variants are only added at the end.
+//! Invariant: these types are sent between nodes, so new variants must be added at the end.
 
 use serde::{Deserialize, Serialize};
 
-/// A repair.
+/// A repair command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Repair {
     /// Overwrites one replica of a fragment with the rows of the others.
@@ -15,10 +16,10 @@ pub enum Repair {
         fragment: String,
         /// The site of the replica.
         site: String,
-        /// Returns only when the replica serves again.
+        /// True if the call waits until the replica is serving again.
         wait: bool,
     },
-    /// Puts fragments without a good replica back into service, with the rows that are left.
+    /// Returns lost fragments to service with their remaining rows.
     AcceptLoss(LossScope),
 }
 

@@ -1,4 +1,4 @@
-//! Reading values out of Arrow arrays whose Arrow type is the one that carries their SQL type.
+//! Reads values from Arrow arrays whose type is the standard representation of their SQL type.
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{
@@ -9,10 +9,10 @@ use arrow_array::{Array, ArrayRef};
 use atoll_model::text::{Interval, parse_interval};
 use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value};
 
-/// One value of an array of the Arrow type [`SqlType::arrow`].
+/// Reads one value from an array of the Arrow type [`SqlType::arrow`].
 ///
 /// # Errors
-/// `Internal` when the array is of another Arrow type.
+/// `Internal` if the array has a different Arrow type.
 pub fn value_at(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Value> {
     if array.is_null(at) {
         return Ok(Value::Null);
@@ -56,13 +56,15 @@ pub fn value_at(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Value> {
             None => None,
         },
     };
-    value.ok_or_else(|| Error::internal(format!("a column of type {ty} came as {}", array.data_type())))
+    value.ok_or_else(|| {
+        Error::internal(format!("a column of type {ty} has unexpected Arrow type {}", array.data_type()))
+    })
 }
 
-/// The text that stands for an interval among rows, as Arrow counts it.
+/// Converts the text of an interval value to its Arrow representation.
 ///
 /// # Errors
-/// 22007; 22008 for more hours than Arrow counts: those of 292 years.
+/// 22007 for invalid text, and 22008 if the time part exceeds Arrow's limit of about 292 years.
 pub fn interval(text: &str) -> Result<IntervalMonthDayNano> {
     let span = parse_interval(text)?;
     Ok(IntervalMonthDayNano::new(span.months, span.days, span.nanos()?))

@@ -1,6 +1,6 @@
-//! SCRAM-SHA-256 verifiers (RFC 5802, RFC 7677) in PostgreSQL's form.
+//! SCRAM-SHA-256 verifiers (RFC 5802, RFC 7677) in PostgreSQL's format.
 //!
-//! Invariant: a password itself is never kept: what is stored proves that a client knows it, and does not let its reader log in.
+//! Invariant: passwords are never stored. A verifier can check a client's proof but is not sufficient to log in.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -9,25 +9,25 @@ use ring::{digest, hmac, pbkdf2};
 use std::fmt;
 use std::num::NonZeroU32;
 
-/// Rounds of PBKDF2 for new verifiers, PostgreSQL's number.
+/// The PBKDF2 iteration count for new verifiers, as in PostgreSQL.
 pub const ITERATIONS: u32 = 4096;
-/// More rounds than this in a stored verifier are refused: they would only burn the clients' time.
+/// The maximum iteration count accepted in a stored verifier. Higher counts would only waste client CPU time.
 const MAX_ITERATIONS: u32 = 10_000_000;
-/// Bytes of salt for new verifiers.
+/// The salt length of new verifiers, in bytes.
 const SALT_LEN: usize = 16;
-/// Bytes of a SHA-256 digest.
+/// The length of a SHA-256 digest, in bytes.
 pub const KEY_LEN: usize = 32;
 
-/// What is stored about a password.
+/// The stored verifier of a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Verifier {
-    /// Rounds of PBKDF2.
+    /// The PBKDF2 iteration count.
     pub iterations: NonZeroU32,
     /// The salt.
     pub salt: Vec<u8>,
-    /// `H(ClientKey)`: checks the client's proof.
+    /// `H(ClientKey)`, used to check the client's proof.
     pub stored_key: [u8; KEY_LEN],
-    /// Signs the server's answer.
+    /// The key that signs the server's final message.
     pub server_key: [u8; KEY_LEN],
 }
 
@@ -38,7 +38,7 @@ impl fmt::Debug for Verifier {
 }
 
 impl fmt::Display for Verifier {
-    /// PostgreSQL's form: `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`.
+    /// Formats the verifier as PostgreSQL does: `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -54,7 +54,7 @@ impl fmt::Display for Verifier {
 impl Verifier {
     /// Derives the verifier of a password.
     pub fn derive(password: &str, salt: &[u8], iterations: NonZeroU32) -> Verifier {
-        // Passwords that SASLprep refuses are taken as they are, as PostgreSQL and its clients do.
+        // Like PostgreSQL and its clients, use the password unchanged if SASLprep rejects it.
         let prepared = stringprep::saslprep(password).unwrap_or(password.into());
         let mut salted = [0u8; KEY_LEN];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, prepared.as_bytes(), &mut salted);
@@ -67,7 +67,7 @@ impl Verifier {
         }
     }
 
-    /// Reads PostgreSQL's form. `None`: it is not one.
+    /// Parses a verifier in PostgreSQL's format. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Verifier> {
         let (rounds_salt, keys) = text.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
         let (rounds, salt) = rounds_salt.split_once(':')?;
@@ -84,15 +84,15 @@ impl Verifier {
         })
     }
 
-    /// Whether this is the password (for entrances that get it in clear, such as HTTP basic authentication). Takes
-    /// milliseconds, on purpose.
+    /// Returns true if `password` matches. Used by listeners that receive cleartext passwords, such as HTTP basic
+    /// authentication. Deliberately takes milliseconds.
     pub fn accepts(&self, password: &str) -> bool {
         let derived = Verifier::derive(password, &self.salt, self.iterations);
         same(&derived.stored_key, &self.stored_key)
     }
 }
 
-/// HMAC-SHA-256.
+/// Computes HMAC-SHA-256.
 pub fn sign(key: &[u8], data: &[u8]) -> [u8; KEY_LEN] {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), data);
     let mut out = [0u8; KEY_LEN];
@@ -100,37 +100,37 @@ pub fn sign(key: &[u8], data: &[u8]) -> [u8; KEY_LEN] {
     out
 }
 
-/// SHA-256.
+/// Computes SHA-256.
 pub fn hash(data: &[u8]) -> [u8; KEY_LEN] {
     let mut out = [0u8; KEY_LEN];
     out.copy_from_slice(digest::digest(&digest::SHA256, data).as_ref());
     out
 }
 
-/// Whether two secrets are equal, in a time that does not tell where they differ.
+/// Compares two secrets in constant time.
 pub fn same(a: &[u8; KEY_LEN], b: &[u8; KEY_LEN]) -> bool {
     a.iter().zip(b).fold(0u8, |difference, (x, y)| std::hint::black_box(difference | (x ^ y))) == 0
 }
 
-/// The operating system has no random numbers to give.
+/// The operating system's random number generator failed.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("the operating system gave no random numbers")]
+#[error("could not generate random bytes")]
 pub struct NoRandomness;
 
-/// Random bytes that nobody can guess.
+/// Returns cryptographically secure random bytes.
 ///
 /// # Errors
-/// When the operating system has none.
+/// Fails if the operating system's random number generator fails.
 pub fn random<const N: usize>() -> Result<[u8; N], NoRandomness> {
     let mut bytes = [0u8; N];
     SystemRandom::new().fill(&mut bytes).map_err(|_| NoRandomness)?;
     Ok(bytes)
 }
 
-/// The verifier to store for a new password, in PostgreSQL's form, with a fresh salt.
+/// Builds the verifier for a new password, in PostgreSQL's format and with a fresh salt.
 ///
 /// # Errors
-/// When the operating system has no random numbers.
+/// Fails if the operating system's random number generator fails.
 pub fn verifier(password: &str) -> Result<String, NoRandomness> {
     let salt = random::<SALT_LEN>()?;
     let iterations = NonZeroU32::new(ITERATIONS).unwrap_or(NonZeroU32::MIN);
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn reads_and_writes_what_postgres_stores() {
-        let verifier = Verifier::parse(FROM_POSTGRES).expect("a verifier");
+        let verifier = Verifier::parse(FROM_POSTGRES).expect("the verifier should parse");
         assert_eq!(verifier.to_string(), FROM_POSTGRES);
         assert!(verifier.accepts("secret"));
         assert!(!verifier.accepts("Secret"));
@@ -156,7 +156,7 @@ mod tests {
     fn fresh_verifiers_differ_and_accept() {
         let (a, b) = (verifier("pw").expect("random"), verifier("pw").expect("random"));
         assert_ne!(a, b);
-        assert!(Verifier::parse(&a).expect("a verifier").accepts("pw"));
+        assert!(Verifier::parse(&a).expect("the verifier should parse").accepts("pw"));
     }
 
     #[test]

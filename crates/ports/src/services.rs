@@ -1,4 +1,4 @@
-//! Services: sites that keep something other than tables.
+//! Services: sites that store something other than tables.
 
 use crate::broker::Broker;
 use crate::objects::ObjectStore;
@@ -7,33 +7,34 @@ use atoll_model::{Result, Site};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Opens services, without waiting for any. Each call may fail with `InvalidParameterValue`, for options that cannot be.
+/// Opens services without waiting for a connection. Each call may fail with `InvalidParameterValue` if the site's
+/// options are invalid.
 pub trait Services: Send + Sync {
-    /// The object store of a site; `None`: the files of this process.
+    /// Returns the object store of a site, or the local file store for `None`.
     fn objects(&self, site: Option<&Site>) -> Result<Arc<dyn ObjectStore>>;
 
-    /// The broker of a site.
+    /// Returns the broker of a site.
     fn broker(&self, site: &Site) -> Result<Arc<dyn Broker>>;
 
-    /// The cache of a site.
+    /// Returns the cache server of a site.
     fn cache(&self, site: &Site) -> Result<Arc<dyn CacheServer>>;
 
-    /// Closes the connections of the sites that are not among these.
+    /// Closes the connections to all sites except `sites`.
     fn retain(&self, sites: &[&Site]);
 }
 
-/// A server that keeps bytes for a while, or loses them. One that is away has nothing, and is not waited for.
+/// A best-effort cache server. If it is unavailable, lookups miss without waiting for it.
 #[dyn_async]
 pub trait CacheServer: Send + Sync {
-    /// Makes sure that it answers.
+    /// Checks that the server is reachable.
     ///
     /// # Errors
     /// `SiteUnavailable`, `InvalidPassword`.
     async fn check(&self) -> Result<()>;
 
-    /// What was last put under a key, or earlier.
+    /// Returns a value stored under `key`, which is not necessarily the latest.
     async fn get(&self, key: u64) -> Option<Vec<u8>>;
 
-    /// Has bytes kept, for so long at most.
+    /// Stores `bytes` under `key` for at most `ttl`.
     async fn put(&self, key: u64, bytes: Vec<u8>, lives: Duration);
 }

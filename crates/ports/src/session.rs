@@ -1,8 +1,9 @@
-//! What an entrance (wire protocol, HTTP) sees of the SQL engine: a [`Database`] that opens [`Session`]s.
+//! The interface between the listeners (wire protocol, HTTP) and the SQL engine: a [`Database`] that opens
+//! [`Session`]s.
 //!
-//! Transaction rules, as in PostgreSQL: outside of an explicit `BEGIN`, the statements between two [`Session::sync`] calls form
-//! one implicit transaction, committed by `sync` if none failed and rolled back otherwise. After an error inside an explicit
-//! transaction every statement but `ROLLBACK`, `ROLLBACK TO` and `COMMIT` fails with 25P02.
+//! Transactions follow PostgreSQL's rules. Without an explicit `BEGIN`, the statements between two [`Session::sync`]
+//! calls form an implicit transaction, which `sync` commits if none failed and rolls back otherwise. After an error in
+//! an explicit transaction, every statement except `ROLLBACK`, `ROLLBACK TO` and `COMMIT` fails with 25P02.
 
 use crate::cluster::Use;
 use crate::objects::ObjectStore;
@@ -17,10 +18,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
-/// Batches of result rows. Dropping it cancels the work behind it.
+/// A stream of result batches. Dropping it cancels the query.
 pub type BatchStream = BoxStream<'static, Result<RecordBatch>>;
 
-/// The SQL engine, as an entrance sees it.
+/// The listeners' interface to the SQL engine.
 #[dyn_async]
 pub trait Database: Send + Sync {
     /// Opens a session for an authenticated user.
@@ -29,29 +30,30 @@ pub trait Database: Send + Sync {
     /// `InvalidCatalog` when there is no such database, `TooManyConnections`, `AdminShutdown`.
     async fn connect(&self, startup: Startup) -> Result<Box<dyn Session>>;
 
-    /// What is needed to authenticate `user`; `None`: no such user (the entrance must not let the client tell the difference).
+    /// Returns the credentials of `user`, or `None` if the user does not exist. The listener must not reveal that
+    /// difference to the client.
     fn credentials(&self, user: &str) -> Option<Credentials>;
 
-    /// The catalog in force: which endpoints there are, and who may use them.
+    /// Returns the current catalog, which listeners use to look up endpoints and their privileges.
     fn catalog(&self) -> Arc<Catalog>;
 
-    /// Whether anybody has a password. Without one, nobody can log in from beyond this machine.
+    /// Returns true if any role has a password. Otherwise only local connections can log in.
     fn has_password(&self) -> bool;
 
-    /// Where the bytes of a blob are, or may go.
+    /// Returns the object store for a site or an existing blob.
     ///
     /// # Errors
-    /// Those of [`Services::objects`](crate::services::Services::objects).
+    /// As [`Services::objects`](crate::services::Services::objects).
     fn objects(&self, _of: Objects<'_>) -> Result<Arc<dyn ObjectStore>> {
         Err(Error::unsupported("blobs are not supported"))
     }
 
-    /// An endpoint has answered a request, for `atoll.endpoints`.
+    /// Records a completed endpoint request, for `atoll.endpoints`.
     fn answered(&self, endpoint: atoll_model::RelationId, took: std::time::Duration, failed: bool) {
         let _ = (endpoint, took, failed);
     }
 
-    /// The metrics of the consumers that run on this node.
+    /// Returns the metrics of the consumers that run on this node.
     fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {
         vec![]
     }
@@ -62,9 +64,9 @@ pub trait Database: Send + Sync {
 pub struct ConsumerMetrics {
     /// The consumer's name.
     pub name: String,
-    /// The estimated number of waiting events, once it is known.
+    /// The estimated number of pending events, once it is known.
     pub waiting: Option<u64>,
-    /// The age of the oldest waiting event, once it is known.
+    /// The age of the oldest pending event, once it is known.
     pub lag_seconds: Option<f64>,
     /// True while an error keeps the consumer from making progress.
     pub failing: bool,
@@ -74,35 +76,36 @@ pub struct ConsumerMetrics {
     pub rejected: u64,
 }
 
-/// Which objects are meant.
+/// Selects an object store.
 #[derive(Clone, Copy, Debug)]
 pub enum Objects<'a> {
-    /// Those of a site, which is the catalog's object store, or files.
+    /// The store of the catalog's object store site, or local files for `None`.
     At(Option<&'a Site>),
-    /// That of a blob.
+    /// The store that holds this blob.
     Of(&'a Blob),
 }
 
-/// Who connects and with which settings.
+/// The user and settings of a new connection.
 #[derive(Clone, Debug, Default)]
 pub struct Startup {
     /// The authenticated user.
     pub user: String,
-    /// The role whose privileges the session has; `None`: the user's own. Whoever opens the session has made sure that the user may run what
-    /// is going to run in it.
+    /// The role whose privileges the session uses, or `None` for the user's own. The caller must have checked that the
+    /// user is authorized to run the session's statements.
     pub role: Option<String>,
-    /// The database asked for.
+    /// The requested database.
     pub database: String,
-    /// Settings from the startup message (`application_name`, `client_encoding`, `options` …), as `SET` would take them.
+    /// Settings from the startup message (`application_name`, `client_encoding`, `options` …), in the form that `SET`
+    /// accepts.
     pub settings: Vec<(String, String)>,
-    /// Process id that the entrance shows to clients (for `pg_backend_pid()`).
+    /// The process ID that the listener reports to clients, also returned by `pg_backend_pid()`.
     pub process_id: i32,
 }
 
-/// How a user proves who they are.
+/// The credentials that authenticate a user.
 #[derive(Clone, Debug)]
 pub enum Credentials {
-    /// No password is set: allowed from loopback addresses only.
+    /// No password is set, so only connections from loopback addresses are allowed.
     NoPassword,
     /// A SCRAM-SHA-256 verifier in PostgreSQL's form `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`.
     Scram(String),
@@ -119,116 +122,122 @@ pub enum TransactionStatus {
     Failed,
 }
 
-/// The stack, in bytes, of threads that call sessions: planning recurses as deep as a statement is nested, and this is enough for the
-/// deepest that the parser lets pass. Pages that are never touched cost nothing.
+/// The stack size, in bytes, of threads that call sessions. Planning recurses to the nesting depth of a statement, and
+/// this suffices for the deepest statement that the parser accepts. Untouched stack pages use no memory.
 pub const STACK_BYTES: usize = 64 << 20;
 
-/// One client's session. Calls come one at a time.
+/// A client's session. Calls are never concurrent.
 #[dyn_async]
 pub trait Session: Send {
-    /// Splits a simple query's text into statements. An empty text gives none.
+    /// Parses the text of a simple query into statements. An empty text yields none.
     ///
     /// # Errors
     /// `Syntax`, with the position in `sql`.
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>>;
 
-    /// What [`Session::prepare`] would give, where it is known already and there is nothing else to say.
+    /// Returns the cached result of [`Session::prepare`], if there is one and preparing would have nothing else to
+    /// report.
     fn recall(&self, _statement: &Parsed, _param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
         None
     }
 
-    /// Whether [`Session::prepare`] has next to nothing to do: no planning, no waiting. If not, it is better done where it keeps no
-    /// other connection waiting.
+    /// Returns true if [`Session::prepare`] needs neither planning nor waiting. Otherwise the caller should run it
+    /// where it does not block other connections.
     fn prepares_at_once(&self, _statement: &Parsed) -> bool {
         false
     }
 
-    /// As [`Session::prepares_at_once`], for [`Session::execute`]: it may wait, but works for microseconds, and spawns no tasks that would
-    /// work for longer.
+    /// Like [`Session::prepares_at_once`], for [`Session::execute`]. Returns true if execution may wait but uses only
+    /// microseconds of CPU time and spawns no longer-running tasks.
     fn runs_at_once(&self, _prepared: &Prepared) -> bool {
         false
     }
 
-    /// Binds names and types. `param_types[i]` is what the client declared for `$(i+1)`, if anything.
+    /// Binds names and types. `param_types[i]` is the type that the client declared for `$(i+1)`, if any.
     ///
     /// # Errors
-    /// Whatever is wrong with the statement itself.
+    /// Any error in the statement.
     async fn prepare(&mut self, statement: Parsed, param_types: &[Option<SqlType>]) -> Result<Arc<Prepared>>;
 
-    /// Tells the session that the client has given a statement a name, or taken the name away: what is shown of its statements.
+    /// Registers or, for `None`, removes the client's name for a prepared statement, for display in system views.
     fn name_statement(&mut self, _name: &str, _prepared: Option<&Arc<Prepared>>) {}
 
-    /// Runs a prepared statement. `params[i]` is of the type `prepared.param_types[i]` (or NULL).
+    /// Executes a prepared statement. `params[i]` is NULL or has the type `prepared.param_types[i]`.
     ///
     /// # Errors
-    /// Whatever the statement meets; after one, the caller skips to `sync` as the protocol says.
+    /// Any execution error. The caller must then skip to `sync`, as the protocol requires.
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution>;
 
-    /// End of an implicit transaction: commits it, or rolls it back when `failed`.
+    /// Ends an implicit transaction by committing it, or by rolling it back if `failed`.
     ///
     /// # Errors
-    /// Those of COMMIT: `SerializationFailure`, `StatementCompletionUnknown` …
+    /// Any error from COMMIT, such as `SerializationFailure` or `StatementCompletionUnknown`.
     async fn sync(&mut self, failed: bool) -> Result<()>;
 
-    /// Whether a request with this SQL text writes, so that an idempotency key needs [`Session::write_answer`].
+    /// Returns true if a request with this SQL text writes, so that an idempotency key requires
+    /// [`Session::write_answer`].
     ///
     /// # Errors
-    /// `Syntax`; `NotSupported` if its writes would not commit atomically with the stored response.
+    /// `Syntax`, or `NotSupported` if its writes would not commit atomically with the stored response.
     fn needs_stored_answer(&self, _sql: &str) -> Result<bool> {
         Ok(true)
     }
 
-    /// What was answered to a request of this key, in the transaction that is open; others that ask for the same wait for its end. `None`: it has not come before.
+    /// Looks up the stored response for `key` in the open transaction. Concurrent lookups of the same key wait until
+    /// that transaction ends. Returns `None` for a new request.
     ///
     /// # Errors
-    /// Those of locking.
+    /// Any locking error.
     async fn find_answer(&mut self, key: &RequestKey) -> Result<Option<KeptAnswer>> {
-        Err(Error::unsupported(format!("answers are not kept for {}", key.endpoint)))
+        Err(Error::unsupported(format!("storing responses for {} is not supported", key.endpoint)))
     }
 
-    /// Keeps an answer, if the transaction that is open commits. It is the last thing that the transaction does.
+    /// Stores a response as part of the open transaction. This must be the transaction's last operation.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Any write error.
     async fn write_answer(&mut self, key: &RequestKey, _answer: KeptAnswer) -> Result<()> {
-        Err(Error::unsupported(format!("answers are not kept for {}", key.endpoint)))
+        Err(Error::unsupported(format!("storing responses for {} is not supported", key.endpoint)))
     }
 
-    /// Writes a blob's row, if the transaction that is open commits. If there is a blob of the same bytes, that one is given back, and nothing is written, unless it is known to have `lost`
-    /// them: then its row takes the new object. `site`: the one at which the bytes are, as it was when they were written.
+    /// Inserts a blob's row as part of the open transaction. `site` is the object store's definition at the time that
+    /// the content was written.
+    ///
+    /// If a blob with the same content exists, returns it and writes nothing. If that blob is `lost`, its row is
+    /// pointed at the new object instead.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`: the site is another one by now; those of writing.
+    /// `NotInPrerequisiteState` if the site has changed in the meantime, or any write error.
     async fn add_blob(&mut self, blob: &Blob, _site: Option<&Site>, _lost: Option<&Blob>) -> Result<Option<Blob>> {
-        Err(Error::unsupported(format!("blob {} is kept nowhere", blob.id)))
+        Err(Error::unsupported(format!("cannot store blob {} because blobs are not supported", blob.id)))
     }
 
-    /// The blob of this id.
+    /// Looks up a blob by ID.
     ///
     /// # Errors
-    /// Those of reading.
+    /// Any read error.
     async fn find_blob(&mut self, _id: &str) -> Result<Option<Blob>> {
         Ok(None)
     }
 
-    /// Tells the session that a result stream or COPY which it handed out has failed (or was given up by the client), so that an
-    /// explicit transaction is marked as failed.
+    /// Reports that a result stream or COPY has failed or was abandoned by the client, which aborts an explicit
+    /// transaction.
     fn fail(&mut self);
 
-    /// What ReadyForQuery reports.
+    /// Returns the transaction status for ReadyForQuery.
     fn status(&self) -> TransactionStatus;
 
-    /// The time zone in which texts of the session show moments.
+    /// Returns the session's time zone.
     fn zone(&self) -> Zone {
         Zone::UTC
     }
 
-    /// What `SHOW` gives; `None`: there is no such setting.
+    /// Returns a setting's value as `SHOW` would, or `None` if the setting does not exist.
     fn setting(&self, _name: &str) -> Option<String> {
         None
     }
 
-    /// What `SET` does, without a statement that would be parsed and kept for each value.
+    /// Changes a setting as `SET` would, without parsing and caching a statement for each value.
     ///
     /// # Errors
     /// `UndefinedObject`, `InvalidParameterValue`.
@@ -236,56 +245,58 @@ pub trait Session: Send {
         Err(Error::unsupported(format!("setting \"{name}\" is not supported")))
     }
 
-    /// Settings whose value clients must be told (`server_version`, `client_encoding`, `TimeZone`, `DateStyle`,
-    /// `standard_conforming_strings`, `application_name`, `in_hot_standby` …): all of them after connecting.
+    /// Returns all settings that must be reported to the client after connecting, such as `server_version`,
+    /// `client_encoding`, `TimeZone`, `DateStyle`, `standard_conforming_strings`, `application_name` and
+    /// `in_hot_standby`.
     fn reported_settings(&self) -> Vec<(String, String)>;
 
-    /// Those that have changed since this was last called.
+    /// Returns the reported settings that have changed since the last call.
     fn changed_settings(&mut self) -> Vec<(String, String)>;
 
-    /// Notices (severity, SQLSTATE, message) that arose since this was last called.
+    /// Returns the notices raised since the last call.
     fn notices(&mut self) -> Vec<Notice>;
 
-    /// Takes what the last statement has used. Of a query that is known when its rows are dropped.
+    /// Returns and clears the replica usage of the last statement. For a query, it is available once the result stream
+    /// has been dropped.
     fn take_usage(&mut self) -> Usage {
         Usage::default()
     }
 
-    /// The columns of a cursor that DECLARE opened: to clients it is a portal, which they describe before they FETCH from it.
+    /// Returns the columns of a cursor opened by DECLARE. Clients treat it as a portal and describe it before fetching.
     fn cursor_columns(&self, _name: &str) -> Option<Vec<ResultColumn>> {
         None
     }
 
-    /// A handle with which another connection cancels the running statement.
+    /// Returns a handle with which another connection can cancel the running statement.
     fn canceller(&self) -> Arc<Canceller>;
 }
 
-/// What a statement has used.
+/// The replicas that a statement has accessed.
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
-    /// The copies that it has read or written.
+    /// The replicas that it read or wrote.
     pub copies: Vec<Use>,
-    /// Whether it was allowed to read at followers of replica groups.
+    /// True if it was allowed to read from followers of replica groups.
     pub reads_followers: bool,
 }
 
-/// What tells a request from others whose answers are kept.
+/// The key under which the response to an idempotent request is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestKey {
     /// The endpoint's name.
     pub endpoint: String,
-    /// Who has asked.
+    /// The user that sent the request.
     pub user: String,
-    /// What the client calls the request.
+    /// The client's idempotency key.
     pub key: String,
 }
 
-/// An answer that is kept.
+/// The stored response to an idempotent request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptAnswer {
     /// A digest of the request.
     pub request: String,
-    /// The answer.
+    /// The serialized response.
     pub answer: String,
 }
 
@@ -294,15 +305,15 @@ pub struct KeptAnswer {
 pub struct Notice {
     /// `NOTICE`, `WARNING` …
     pub severity: &'static str,
-    /// Its SQLSTATE (`00000` for a plain notice).
+    /// The SQLSTATE, which is `00000` for a plain notice.
     pub sqlstate: &'static str,
     /// The text.
     pub message: String,
-    /// Advice on what to do.
+    /// An optional hint.
     pub hint: Option<&'static str>,
 }
 
-/// One parsed statement; its syntax tree is the engine's own.
+/// A parsed statement. Its syntax tree is opaque outside the engine.
 #[derive(Clone)]
 pub struct Parsed {
     /// The statement's text.
@@ -320,32 +331,33 @@ impl fmt::Debug for Parsed {
 /// A column of a result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ResultColumn {
-    /// Its name.
+    /// The column's name.
     pub name: String,
-    /// Its SQL type.
+    /// The column's SQL type.
     pub ty: SqlType,
-    /// A `bigint`, or an array of it, that clients know as `oid` or `oid[]`: a column of a system catalog.
+    /// True for a system catalog column that is a `bigint` or `bigint[]` internally but is reported to clients as `oid`
+    /// or `oid[]`.
     pub is_oid: bool,
 }
 
 impl ResultColumn {
-    /// A column.
+    /// Creates a column that is not an OID.
     pub fn new(name: impl Into<String>, ty: SqlType) -> Self {
         ResultColumn { name: name.into(), ty, is_oid: false }
     }
 }
 
-/// A bound statement, reusable with other parameters; the plan behind it is the engine's own.
+/// A bound statement that can be executed with different parameters. Its plan is opaque outside the engine.
 pub struct Prepared {
     /// The statement's text.
     pub sql: Arc<str>,
     /// Types of `$1`, `$2` …
     pub param_types: Vec<SqlType>,
-    /// Numbers, from 0, of parameters that clients know as `oid[]`.
+    /// The zero-based indexes of the parameters that are reported to clients as `oid[]`.
     pub oid_params: Vec<usize>,
-    /// The result's columns; empty when it returns no rows.
+    /// The result columns. Empty if the statement returns no rows.
     pub columns: Vec<ResultColumn>,
-    /// Whether it returns rows, which may be without columns.
+    /// True if the statement returns rows, possibly with no columns.
     pub returns_rows: bool,
     /// The engine's plan.
     pub plan: Arc<dyn Any + Send + Sync>,
@@ -357,11 +369,12 @@ impl fmt::Debug for Prepared {
     }
 }
 
-/// What running a statement gave.
+/// The result of executing a statement.
 pub enum Execution {
-    /// Rows, as batches. Command tag: `tag` followed by their number (`SELECT 3`, `INSERT 0 3` with RETURNING).
+    /// Rows in Arrow batches. The command tag is `tag` followed by the row count, as in `SELECT 3`, or `INSERT 0 3`
+    /// with RETURNING.
     Batches {
-        /// The columns, as in [`Prepared::columns`]; each batch's fields are those in Arrow.
+        /// The columns, as in [`Prepared::columns`]. They correspond to the fields of each batch.
         columns: Vec<ResultColumn>,
         /// Arrow schema of every batch.
         schema: SchemaRef,
@@ -370,7 +383,7 @@ pub enum Execution {
         /// `SELECT`, `INSERT 0`, `UPDATE`, `DELETE`, `FETCH` …
         tag: &'static str,
     },
-    /// A few rows that never were a batch (keyed access, SHOW, EXPLAIN).
+    /// A small result that bypasses Arrow, as from a key lookup, SHOW or EXPLAIN.
     Rows {
         /// The columns.
         columns: Vec<ResultColumn>,
@@ -379,16 +392,18 @@ pub enum Execution {
         /// As above.
         tag: &'static str,
     },
-    /// No rows. `rows` is the number in the command tag where it has one: `INSERT 0 5`, `UPDATE 5`; `CREATE TABLE` has none.
+    /// No rows are returned. The command tag may include a row count, as in `INSERT 0 5` and `UPDATE 5`, or not, as in
+    /// `CREATE TABLE`.
     Done {
-        /// The tag without the number.
+        /// The command tag without the row count.
         tag: &'static str,
-        /// The number.
+        /// The row count, if the tag has one.
         rows: Option<u64>,
     },
-    /// `COPY … FROM STDIN`: the entrance decodes the client's data into batches of `schema` and feeds them to the sink.
+    /// `COPY … FROM STDIN`. The listener decodes the client's data into batches of `schema` and pushes them to the
+    /// sink.
     CopyIn(Box<CopyIn>),
-    /// `COPY … TO STDOUT`: the entrance encodes the rows.
+    /// `COPY … TO STDOUT`. The listener encodes the rows.
     CopyOut {
         /// Format and its options.
         options: CopyOptions,
@@ -403,30 +418,30 @@ pub enum Execution {
     Empty,
 }
 
-/// Where the rows of a `COPY … FROM STDIN` go.
+/// The destination of a `COPY … FROM STDIN`.
 pub struct CopyIn {
     /// Format and its options.
     pub options: CopyOptions,
     /// The table's name, for error messages (`COPY users, line 7`).
     pub table: String,
-    /// The columns, in the order in which the data has them.
+    /// The columns, in the order in which they appear in the data.
     pub columns: Vec<ResultColumn>,
     /// Arrow schema of the batches to push.
     pub schema: SchemaRef,
-    /// Takes the batches.
+    /// The sink that receives the batches.
     pub sink: Box<dyn RowSink>,
 }
 
-/// Takes rows until it is finished or dropped (which takes nothing).
+/// Receives the rows of a COPY. Dropping the sink without finishing it discards all rows.
 #[dyn_async]
 pub trait RowSink: Send {
-    /// Takes a batch of the schema announced. Waits when the engine cannot keep up (back-pressure).
+    /// Accepts a batch with the announced schema. Waits if the engine cannot keep up (back-pressure).
     ///
     /// # Errors
-    /// The first constraint that a row violates, and so on; nothing of the COPY is kept then.
+    /// The first error in any row, such as a constraint violation. The whole COPY is then discarded.
     async fn push(&mut self, batch: RecordBatch) -> Result<()>;
 
-    /// All rows were pushed: returns how many.
+    /// Completes the COPY and returns the number of rows.
     ///
     /// # Errors
     /// As `push`.
@@ -440,9 +455,9 @@ pub struct CopyOptions {
     pub format: CopyFormat,
     /// One byte: TAB for text, `,` for csv.
     pub delimiter: u8,
-    /// Text that stands for NULL: `\N` for text, empty for csv.
+    /// The string that represents NULL: `\N` for text, empty for csv.
     pub null: String,
-    /// csv: the first line holds names.
+    /// For csv, true if the first line holds the column names.
     pub header: bool,
     /// csv: the quoting character.
     pub quote: u8,
@@ -457,7 +472,7 @@ pub enum CopyFormat {
     Text,
     /// Comma-separated values.
     Csv,
-    /// Values as they travel between server and client in binary form.
+    /// PostgreSQL's binary format.
     Binary,
 }
 
@@ -469,23 +484,23 @@ pub struct Canceller {
 }
 
 impl Canceller {
-    /// Asks the running statement to stop with 57014. Without a running statement, does nothing that lasts.
+    /// Requests that the running statement stop with SQLSTATE 57014. Has no lasting effect if no statement is running.
     pub fn cancel(&self) {
         self.requested.store(true, Ordering::Release);
         self.notify.notify_waiters();
     }
 
-    /// Forgets an earlier request: called when a statement starts.
+    /// Clears any earlier request. Called when a statement starts.
     pub fn reset(&self) {
         self.requested.store(false, Ordering::Release);
     }
 
-    /// Whether a request is pending.
+    /// Returns true if cancellation has been requested.
     pub fn is_cancelled(&self) -> bool {
         self.requested.load(Ordering::Acquire)
     }
 
-    /// Waits until a request comes.
+    /// Waits until cancellation is requested.
     pub async fn cancelled(&self) {
         loop {
             let notified = self.notify.notified();

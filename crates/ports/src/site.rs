@@ -1,22 +1,27 @@
-//! The port to the places where rows live.
+//! The interface to the sites that store rows.
 //!
-//! A [`Site`] is one place; sites that share a journal (all embedded sites of one process) form one *participant* of a transaction,
-//! and a [`Branch`] is a transaction's part at one participant, so a transaction over several sites of a process commits with
-//! one durable write. Contract of every implementation (checked by a conformance suite in `adapters`):
+//! Sites that share a journal, such as all embedded sites of one process, form one *participant* of a transaction. A
+//! [`Branch`] is a transaction's part at one participant, so a transaction that spans several [`Site`]s of one process
+//! commits with a single durable write.
 //!
-//! * A branch reads one snapshot plus its own writes. In `ReadCommitted`, [`Branch::begin_statement`] takes a new snapshot; once such a
-//!   branch has locked or written, an engine that has no snapshot per statement may take one per call instead.
-//! * A commit is durable before [`Branch::commit`] returns, unless the branch was begun with `synchronous_commit` off; nobody
-//!   sees a commit that a crash could still undo.
-//! * An update or delete needs the row's exclusive lock, taken through [`Branch::lock`]; an insert takes its locks itself.
-//! * After a call that locks or writes has failed, a branch is good for nothing but [`Branch::rollback_to`] a savepoint taken before, or
-//!   [`Branch::rollback`]. Never is a part of a failed call committed: [`Branch::commit`] and [`Branch::prepare`] then roll back and fail,
-//!   with that call's error or `InFailedTransaction`, unless the call had done nothing.
-//! * When a site is lost, every call of a branch there fails with `SiteUnavailable`, not only the one that finds out: a statement makes several at
-//!   once, and its client hears of any of them.
-//! * Dropping a branch rolls it back, without blocking.
-//! * A prepared branch survives crashes of both sides, with its locks, until [`Site::finish`].
-//! * A site that cannot be reached answers `SiteUnavailable` at once, and goes on working when it is back; nobody has to be told.
+//! Every implementation must satisfy this contract, which a conformance suite in `adapters` checks:
+//!
+//! * A branch reads one snapshot plus its own writes. In `ReadCommitted`, [`Branch::begin_statement`] takes a new
+//!   snapshot. Once such a branch has locked or written, an engine without per-statement snapshots may take one per
+//!   call instead.
+//! * A commit is durable before [`Branch::commit`] returns, unless the branch was begun with `synchronous_commit` off.
+//!   No reader sees a commit that a crash could still undo.
+//! * An update or delete requires the row's exclusive lock, acquired with [`Branch::lock`]. An insert acquires its own
+//!   locks.
+//! * After a locking or writing call fails, the only valid operations are [`Branch::rollback_to`] an earlier savepoint
+//!   and [`Branch::rollback`]. A failed call is never partially committed: unless it had no effect, [`Branch::commit`]
+//!   and [`Branch::prepare`] roll back and fail with that call's error or `InFailedTransaction`.
+//! * When the connection to a site is lost, every call on its branches fails with `SiteUnavailable`, not just the
+//!   first. A statement makes several calls concurrently, and any of their errors may reach the client.
+//! * Dropping a branch rolls it back without blocking.
+//! * A prepared branch and its locks survive crashes of either side until [`Site::finish`].
+//! * An unreachable site fails immediately with `SiteUnavailable`, and resumes working automatically when it is
+//!   reachable again.
 
 mod branch;
 
@@ -33,30 +38,35 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The name under which a participant keeps a prepared branch, until it is told how the transaction has ended.
+/// The name that identifies a prepared branch at its participant until the branch is resolved.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PreparedName(String);
 
 impl PreparedName {
-    /// What every name begins with, so that a site tells Atoll's prepared transactions from those of others.
+    /// The prefix of every name, which distinguishes Atoll's prepared transactions from those of other applications.
     pub const PREFIX: &'static str = "atoll_";
 
-    /// Bytes of a name at most: what PostgreSQL takes.
+    /// The maximum length of a name in bytes, which is PostgreSQL's limit.
     pub const MAX_LENGTH: usize = 199;
 
-    /// A name: the prefix and letters, digits or any of `_.:-`. It stands in statements, so nothing else may be in it.
+    /// Validates a name, which must start with the prefix and contain only letters, digits and `_.:-`. The restriction
+    /// makes it safe to embed in SQL statements.
     ///
     /// # Errors
-    /// `Internal` for any other text.
+    /// `Internal` if the name is invalid.
     pub fn new(name: impl Into<String>) -> Result<Self> {
         let name = name.into();
         let fits = |b: u8| b.is_ascii_alphanumeric() || b"_.:-".contains(&b);
         let sound = name.starts_with(Self::PREFIX) && name.len() <= Self::MAX_LENGTH && name.bytes().all(fits);
-        if sound { Ok(PreparedName(name)) } else { Err(Error::internal(format!("no name of a transaction: {name:?}"))) }
+        if sound {
+            Ok(PreparedName(name))
+        } else {
+            Err(Error::internal(format!("invalid prepared transaction name: {name:?}")))
+        }
     }
 
-    /// The name.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -82,114 +92,115 @@ impl fmt::Display for PreparedName {
     }
 }
 
-/// How many branches a site takes at a time.
+/// A site's limit on concurrent branches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Capacity {
-    /// So many.
+    /// The maximum number of open branches.
     pub branches: usize,
-    /// How long one more waits for another's end.
+    /// How long a new branch waits for a free slot.
     pub patience: Duration,
 }
 
-/// One place where rows live.
+/// A site that stores rows.
 #[dyn_async]
 pub trait Site: Send + Sync + fmt::Debug {
-    /// Its id in the catalog.
+    /// Returns the site's ID in the catalog.
     fn id(&self) -> SiteId;
 
-    /// Its engine.
+    /// Returns the site's engine.
     fn engine(&self) -> SiteEngine;
 
-    /// The participant that it belongs to.
+    /// Returns the participant that the site belongs to.
     fn participant(&self) -> ParticipantId;
 
-    /// Whether it is known that it cannot be reached now.
+    /// Returns true if the site is currently known to be unreachable.
     fn is_down(&self) -> bool {
         false
     }
 
-    /// How many branches can be open at a time; `None`: there is no limit.
+    /// Returns the limit on concurrent branches, or `None` if there is none.
     fn capacity(&self) -> Option<Capacity> {
         None
     }
 
-    /// Begins a branch, which serves every site of the participant.
+    /// Begins a branch, which covers all sites of the participant.
     ///
     /// # Errors
     /// `SiteUnavailable`.
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>>;
 
-    /// The committed row with this key, as a transaction that does nothing else sees it. Of columns other than those `wanted` (positions
-    /// in the table) it may show NULL.
+    /// Reads the committed row with `key` in a transaction of its own. Columns whose positions are not in `wanted` may
+    /// be returned as NULL.
     ///
     /// # Errors
-    /// Those of [`Branch::get`].
+    /// As [`Branch::get`].
     async fn read(&self, at: &Replica, key: &[Value], _wanted: &[usize]) -> Result<Option<Row>> {
         let options = BranchOptions { read_only: true, ..BranchOptions::default() };
         self.begin(options).await?.get(at, key).await
     }
 
-    /// About how long a question to it and the answer take; `None`: that was not measured.
+    /// Returns the approximate round-trip time to the site, if measured.
     fn round_trip(&self) -> Option<Duration> {
         None
     }
 
-    /// Approximate size of a fragment's copy here, for the optimizer and the views.
+    /// Returns the approximate size of a fragment's replica on this site, for the optimizer and system views.
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics;
 
-    /// Removes a fragment's rows and index entries for good. Called when no transaction can need them any more; may take long,
-    /// is idempotent, and is called again after a crash.
+    /// Permanently deletes a fragment's rows and index entries. Called once no transaction can need them. May take a
+    /// long time, and must be idempotent because it is repeated after a crash.
     ///
     /// # Errors
     /// `Io`.
     async fn purge(&self, fragment: FragmentId) -> Result<()>;
 
-    /// Whether it answers queries, so that not all rows have to be brought to whoever asks.
+    /// Returns true if the site can execute pushed-down queries, which avoids transferring all rows.
     fn answers_queries(&self) -> bool {
         false
     }
 
-    /// The statement that a query is here, in the site's dialect.
+    /// Translates a query into the site's SQL dialect.
     ///
     /// # Errors
-    /// `NotSupported` with the reason: the site cannot run it, or would not answer as the engine does.
+    /// `NotSupported`, with the reason, if the site cannot run the query or its result would differ from the engine's.
     fn statement(&self, query: &SiteQuery) -> Result<String> {
         let _ = query;
-        Err(Error::unsupported("a site that only scans is not supported"))
+        Err(Error::unsupported("query pushdown is not supported by this site"))
     }
 
-    /// Whether its branches have [`Branch::update_row`].
+    /// Returns true if the site's branches support [`Branch::update_row`].
     fn updates_rows(&self) -> bool {
         false
     }
 
-    /// The tables of one of the site's own schemas.
+    /// Lists the tables in one of the external database's schemas.
     ///
     /// # Errors
-    /// `NotSupported` by an engine without any; `InvalidSchema`; `SiteUnavailable`.
+    /// `NotSupported` if the engine has no schemas, `InvalidSchema`, or `SiteUnavailable`.
     async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
         Err(Error::unsupported(format!(
-            "tables of schema \"{schema}\" of a site of the engine {} are not supported",
+            "listing the tables in schema \"{schema}\" is not supported for engine {}",
             self.engine().name()
         )))
     }
 
-    /// Who waits for whose lock at this participant now, both as [`Branch::lock_owner`] has them: for participants that know it only when they are asked.
-    /// The others tell by [`Branch::blocked_by`].
+    /// Returns the current (waiter, holder) pairs of lock waits, as [`Branch::lock_owner`] IDs. Used for participants
+    /// that must be polled. Others report waits through [`Branch::blocked_by`].
     ///
     /// # Errors
-    /// `SiteUnavailable`; `InsufficientPrivilege` where the server does not tell everybody.
+    /// `SiteUnavailable`, or `InsufficientPrivilege` if the server restricts this information.
     async fn waits(&self) -> Result<Vec<(u64, u64)>> {
         Ok(vec![])
     }
 
-    /// The prepared branches at this site's participant, prepared by whichever coordinator.
+    /// Lists the prepared branches at this site's participant, regardless of which transaction coordinator prepared
+    /// them.
     ///
     /// # Errors
     /// `SiteUnavailable`.
     async fn in_doubt(&self) -> Result<Vec<PreparedName>>;
 
-    /// As [`Site::in_doubt`], with what the engine knows of each.
+    /// Like [`Site::in_doubt`], with the details that the engine provides for each branch.
     ///
     /// # Errors
     /// `SiteUnavailable`.
@@ -198,21 +209,23 @@ pub trait Site: Send + Sync + fmt::Debug {
         Ok(names.into_iter().map(|name| PreparedBranch { name, since: None }).collect())
     }
 
-    /// Ends a prepared branch, durably. From then on every snapshot shows what it has committed.
+    /// Durably commits or rolls back a prepared branch. All later snapshots include its committed writes.
     ///
     /// # Errors
-    /// Whether it was ended is not known after any of them: ask again.
+    /// After any error the outcome is unknown, and the caller must retry.
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished>;
 
-    /// Makes sure that it can be a member of a replica group: it takes writes, has them on disk when it says so, and gets none from a replication of its own.
+    /// Checks that the site can be a member of a replica group. It must be writable, commit durably, and not be the
+    /// target of the database's own replication.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`, with what is wrong and the statements that mend it; `SiteUnavailable`.
+    /// `NotInPrerequisiteState`, with the problem and the statements that fix it, or `SiteUnavailable`.
     async fn check_member(&self) -> Result<()> {
         Ok(())
     }
 
-    /// Reads the current size limit of a statement with its values, in bytes. `None` if there is no such setting.
+    /// Returns the current maximum size of a statement including its values, in bytes, or `None` if there is no such
+    /// setting.
     ///
     /// # Errors
     /// `SiteUnavailable`.
@@ -220,24 +233,26 @@ pub trait Site: Send + Sync + fmt::Debug {
         Ok(None)
     }
 
-    /// Makes sure that an adopted table can be a member's copy: the server adds nothing to what is written there, and minds no order of writes.
+    /// Checks that an adopted table can be the replica of a group member. The server must not modify written rows or
+    /// depend on the order of writes.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`: it has triggers or foreign keys, or is referred to by one; `SiteUnavailable`.
+    /// `NotInPrerequisiteState` if the table has triggers or foreign keys or is referenced by one. `SiteUnavailable`.
     async fn check_member_table(&self, _at: &Replica) -> Result<()> {
         Ok(())
     }
 
-    /// Has a database, or another node, take nothing more from nodes' runs that are over and may not know it. What they had under way there is undone when this returns,
-    /// unless it is prepared. Sites of this node refuse such runs anyway.
+    /// Fences ended incarnations that may still be running, so that an external database or another node accepts no
+    /// more requests from them. On return, their unprepared work has been rolled back. Local sites always reject such
+    /// incarnations.
     ///
     /// # Errors
-    /// `SiteUnavailable`: some may still be able to commit.
+    /// `SiteUnavailable`, in which case some of them may still be able to commit.
     async fn refuse(&self, _lost: Lost) -> Result<()> {
         Ok(())
     }
 
-    /// Reads the ownership mark called `name`: a short text that a database stores next to Atoll's tables.
+    /// Reads the ownership marker `name`, a short text that an external database stores next to Atoll's tables.
     ///
     /// # Errors
     /// `SiteUnavailable`.
@@ -245,11 +260,11 @@ pub trait Site: Send + Sync + fmt::Debug {
         Ok(StoredMark::Inaccessible)
     }
 
-    /// Atomically and durably replaces the mark `old` (`None`: no mark) with `new`. Returns false if the site holds
-    /// a different mark.
+    /// Atomically and durably replaces the marker `old` (`None` for no marker) with `new`. Returns false if the site
+    /// holds a different marker.
     ///
     /// # Errors
-    /// `InsufficientPrivilege`; `SiteUnavailable`, after which the mark may have been replaced.
+    /// `InsufficientPrivilege`, or `SiteUnavailable`, after which the marker may have been replaced.
     async fn swap_mark(&self, _name: &str, _old: Option<&str>, _new: &str) -> Result<bool> {
         Err(Error::unsupported("ownership marks are not supported by this site engine"))
     }
@@ -258,70 +273,70 @@ pub trait Site: Send + Sync + fmt::Debug {
 /// The result of [`Site::read_mark`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StoredMark {
-    /// The site holds this mark.
+    /// The site holds this marker.
     Present(String),
-    /// The site holds no mark of that name.
+    /// The site holds no marker with that name.
     Absent,
-    /// The server is read-only, the role may not read marks, or the engine has none.
+    /// The server is read-only, the role cannot read markers, or the engine does not support them.
     Inaccessible,
 }
 
-/// Nodes' runs that are over.
+/// The node incarnations to fence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lost {
-    /// This one.
+    /// One incarnation.
     Run(u32),
-    /// All but the one that asks.
+    /// All incarnations except the caller's.
     AllOthers,
 }
 
-/// A branch that is prepared at a site.
+/// A prepared branch on a site.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PreparedBranch {
-    /// Its name.
+    /// The branch's name.
     pub name: PreparedName,
-    /// When it was prepared, in microseconds since 1970, where the engine tells.
+    /// The time at which it was prepared, in microseconds since the Unix epoch, if the engine reports it.
     pub since: Option<i64>,
 }
 
-/// A table of a site's own, as its catalog describes it.
+/// A table in an external database, as described by that database's catalog.
 #[derive(Clone, Debug)]
 pub struct SiteTable {
-    /// Its name within its schema.
+    /// The table's name within its schema.
     pub name: String,
-    /// Its columns, in order.
+    /// The table's columns, in order.
     pub columns: Vec<SiteColumn>,
-    /// The columns of its primary key.
+    /// The primary key columns.
     pub key: Option<Vec<String>>,
-    /// The columns of its other unique indexes over whole columns and all rows.
+    /// The columns of each other unique index, excluding partial indexes and those on prefixes or expressions.
     pub unique: Vec<Vec<String>>,
 }
 
 /// A column of a [`SiteTable`].
 #[derive(Clone, Debug)]
 pub struct SiteColumn {
-    /// Its name.
+    /// The column's name.
     pub name: String,
-    /// Its type, if Atoll carries its values.
+    /// The corresponding Atoll type, if there is one.
     pub ty: Option<SqlType>,
-    /// Its type, as the site calls it.
+    /// The type's name in the external database.
     pub declared: String,
     /// NOT NULL.
     pub not_null: bool,
-    /// Its default, in the site's SQL.
+    /// The default expression, in the site's SQL dialect.
     pub default: Option<String>,
-    /// The sequence that its values come from, with `start` at the next one; it has no name.
+    /// The unnamed sequence that generates the column's values. Its `start` is the next value.
     pub sequence: Option<NewSequence>,
-    /// Why Atoll cannot write or compare its values.
+    /// The reason why Atoll cannot write or compare the column's values, if any.
     pub problem: Option<&'static str>,
 }
 
-/// What became of the wish to end a prepared branch.
+/// The result of [`Site::finish`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Finished {
-    /// It was there, and is ended as asked.
+    /// The branch existed and was resolved as requested.
     Now,
-    /// There is none of that name: it was ended before, or never prepared.
+    /// No such branch exists. It was already resolved or never prepared.
     Missing,
 }
 
@@ -333,39 +348,40 @@ pub enum Isolation {
     ReadCommitted,
     /// One snapshot; first updater wins (snapshot isolation).
     RepeatableRead,
-    /// As if one transaction ran after the other.
+    /// Equivalent to some serial execution of the transactions.
     Serializable,
 }
 
-/// How much a read over several sites promises.
+/// The consistency guarantee of a read that spans several sites.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum ReadConsistency {
-    /// Of a commit over several participants it sees everything or nothing.
+    /// A multi-participant commit is seen either completely or not at all.
     #[default]
     Cluster,
-    /// Each site answers for itself, and need not show yet what was committed over several.
+    /// Each site is read independently, so a multi-participant commit may be only partly visible.
     Site,
-    /// As `Cluster`; and at a replica group, a transaction that only reads, in one snapshot, does so at a follower that has caught up. Other sites are not told of it.
+    /// Like `Cluster`, but a read-only, single-snapshot transaction reads from a caught-up follower of a replica group.
+    /// Other sites are unaffected.
     Follower,
 }
 
-/// How a branch behaves.
+/// The options of a branch.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct BranchOptions {
-    /// Its isolation.
+    /// The isolation level.
     pub isolation: Isolation,
-    /// Refuses writes.
+    /// True if writes are rejected.
     pub read_only: bool,
-    /// How long to wait for a lock; zero: for ever.
+    /// How long to wait for a lock. Zero means indefinitely.
     pub lock_timeout: Duration,
-    /// Whether commit waits for the disk.
+    /// True if a commit waits until it is durable.
     pub synchronous_commit: bool,
-    /// What the transaction's reads over several participants promise; nothing to a single one.
+    /// The consistency of reads across participants. Has no effect on a single participant.
     pub read_consistency: ReadConsistency,
 }
 
 impl BranchOptions {
-    /// How long to wait for a lock, unless somebody says otherwise.
+    /// The default lock timeout.
     pub const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 }
 
@@ -381,24 +397,24 @@ impl Default for BranchOptions {
     }
 }
 
-/// One copy of one fragment, with the definition by which its rows are read.
+/// A replica of a fragment, with the table definition used to interpret its rows.
 #[derive(Clone, Debug)]
 pub struct Replica {
-    /// Where it is.
+    /// The replica's site.
     pub site: SiteId,
-    /// Which fragment.
+    /// The replica's fragment.
     pub fragment: FragmentId,
-    /// The table, as of the transaction's catalog.
+    /// The table definition from the transaction's catalog.
     pub table: Arc<Table>,
 }
 
-/// Approximate size of a fragment's copy.
+/// The approximate size of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FragmentStatistics {
-    /// Rows.
+    /// The number of rows.
     pub rows: u64,
-    /// Bytes of rows (without index entries).
+    /// The size of the rows in bytes, excluding index entries.
     pub bytes: u64,
-    /// Grows with every commit that wrote to the fragment: equal numbers mean equal content.
+    /// A counter that increases with every commit that writes to the fragment. Equal values imply equal contents.
     pub modifications: u64,
 }

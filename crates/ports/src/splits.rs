@@ -1,58 +1,59 @@
-//! Fragments that are split, merged and salted while they are used, and the load that tells when.
+//! Online splitting, merging and salting of fragments, and the load statistics that drive them.
 //!
-//! Invariant: none of this changes what a table holds; what was begun goes on without the caller, and after a crash.
+//! Invariant: these operations never change a table's contents. Once started, they continue if the caller goes away and
+//! resume after a crash.
 
 use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, Reshape, Result, Value};
 
-/// What changes the fragments of tables.
+/// Repartitions tables.
 #[dyn_async]
 pub trait Splitter: Send + Sync {
-    /// Changes fragments of a table from which others may be derived, and theirs with them, and returns when the heirs serve. A range that is to be split at no
-    /// key is split at the one that halves its load, or else its rows.
+    /// Repartitions a root table together with its derived tables, and returns once the target fragments are serving. A
+    /// range split without a key uses the key that halves the load, or else the rows.
     ///
     /// # Errors
-    /// Those of [`Catalog::apply`](atoll_model::Catalog::apply); what it was given up for.
+    /// Any error from [`Catalog::apply`](atoll_model::Catalog::apply), or the error that aborted the repartition.
     async fn reshape(&self, table: &str, reshape: Reshape) -> Result<()>;
 
-    /// Splits the fragments that are hot now: of a table and those that lie with it, or of all.
+    /// Splits the currently hot fragments of a table and its co-located tables, or of all tables.
     ///
     /// # Errors
-    /// `UndefinedTable`. What keeps a single fragment from being split is told in the answer.
+    /// `UndefinedTable`. A failure to split an individual fragment is reported in the result.
     async fn split_hot(&self, table: Option<&str>) -> Result<Vec<HotFragment>>;
 
-    /// The load of the fragments that have had any, over all nodes that answer.
+    /// Returns the load of every fragment that has had any, summed over all nodes that respond.
     async fn loads(&self) -> Vec<FragmentLoad>;
 
-    /// Has all nodes count anew.
+    /// Resets the load counters on all nodes.
     ///
     /// # Errors
-    /// Those of asking a node.
+    /// Any error from contacting a node.
     async fn reset_loads(&self) -> Result<()>;
 }
 
-/// What was asked of a fragment. An operation is a row that is read by its key or written, or a scan.
+/// The load on a fragment. An operation is a key lookup, a row write or a scan.
 #[derive(Clone, Debug)]
 pub struct FragmentLoad {
     /// The fragment.
     pub fragment: FragmentId,
-    /// Since it was made, the nodes were started, or the counts were reset.
+    /// The number of operations since the fragment was created, the nodes were started or the counters were reset.
     pub operations: u64,
-    /// Over the last seconds.
+    /// The rate of operations over the last few seconds.
     pub per_second: f64,
-    /// The heaviest values of the fragmentation key with about their operations, the heaviest first.
+    /// The hottest fragmentation key values with their approximate operation counts, hottest first.
     pub hot_keys: Vec<(Vec<Value>, u64)>,
 }
 
-/// A fragment that was found to be hot.
+/// A hot fragment and the action taken.
 #[derive(Clone, Debug)]
 pub struct HotFragment {
-    /// Its table.
+    /// The table's name.
     pub table: String,
-    /// Its name.
+    /// The fragment's name.
     pub fragment: String,
-    /// What was done: `split`, `skipped` or `failed`.
+    /// The action taken: `split`, `skipped` or `failed`.
     pub action: &'static str,
-    /// Its share of the load, and its heirs or why it has none.
+    /// The fragment's share of the load, and its target fragments or the reason why it was not split.
     pub detail: String,
 }

@@ -1,14 +1,15 @@
-//! The port between the nodes of a cluster: questions with one answer, and conversations of many messages.
+//! The RPC interface between the nodes of a cluster: unary calls and bidirectional streams.
 //!
-//! Nodes are reached by their addresses (`host:port`), because who looks for a cluster knows no more of it. Contract of every
-//! implementation (checked by a conformance suite in `adapters`):
+//! Nodes are addressed by `host:port`, because that is all that a joining node has. Every implementation must satisfy
+//! this contract, which a conformance suite in `adapters` checks:
 //!
-//! * What arrives is what was sent, whole and once; the messages of a conversation arrive in order. Damage ends the conversation.
-//! * A node speaks to nodes of its own cluster and of versions that fit: others are refused with the reason, which is a [`Failure::Answered`].
-//! * An answerer is never broken off: whoever asked may go or be cut off, and what was begun in their name goes on to its end.
-//! * Every wait ends: a question by its deadline; a conversation when either side drops it, or when the other side was silent for longer
-//!   than the transport's own time-out. A slow reader holds up its sender, and nobody else.
-//! * Messages are bounded ([`MAX_MESSAGE`]), and so are those on their way in one conversation.
+//! * Messages arrive intact and at most once, and those of a stream arrive in order. Corruption ends the stream.
+//! * A node only communicates with nodes of its own cluster that run a compatible version. Others are rejected with a
+//!   [`Failure::Answered`] that gives the reason.
+//! * A handler is never cancelled. It runs to completion even if the caller goes away or is disconnected.
+//! * Every wait is bounded. A call ends at its deadline. A stream ends when either side drops it or the peer is silent
+//!   for longer than the transport's timeout. A slow reader blocks only its own sender.
+//! * The size of a message ([`MAX_MESSAGE`]) and the number of messages in flight on a stream are bounded.
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId};
@@ -20,16 +21,17 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Bytes of one message at most.
+/// The maximum size of a message, in bytes.
 pub const MAX_MESSAGE: usize = 64 << 20;
 
-/// Messages of one conversation that wait at each end at most.
+/// The maximum number of messages buffered at each end of a stream.
 const WAITING: usize = 16;
 
-/// The same of one that another node passes on, with what is added to it.
+/// The maximum size of a message that another node relays, including the relay's header.
 pub const MAX_PASSED_ON: usize = MAX_MESSAGE + (4 << 10);
 
-/// Refuses a question or an answer that is larger than [`MAX_MESSAGE`]. Every transport asks this; [`Outgoing::send`] does it itself.
+/// Checks the size of a request or response against [`MAX_MESSAGE`]. Every transport must call this. [`Outgoing::send`]
+/// performs its own check.
 ///
 /// # Errors
 /// `ProgramLimit`.
@@ -42,37 +44,37 @@ fn within(most: usize, message: &Bytes) -> Result<(), Error> {
     if message.len() <= most {
         return Ok(());
     }
-    let message = format!("a message of {} bytes to another node, where {most} are the limit", message.len());
+    let message = format!("message of {} bytes to another node exceeds the limit of {most} bytes", message.len());
     Err(Error::new(ErrorKind::ProgramLimit, message))
 }
 
-/// What a message is about, and so who answers it.
+/// The service that a message is addressed to, which determines its handler.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Service {
     /// Heartbeats and gossip.
     Membership,
-    /// The replicated state machine, and joining those who have it.
+    /// The replicated state machine, including requests to join it.
     Consensus,
-    /// Sites of the node that is asked.
+    /// Access to the remote node's sites.
     Sites,
-    /// What nodes that run transactions on the same tables have to agree on.
+    /// Coordination between nodes that run transactions on the same tables.
     Transactions,
-    /// Servers of timestamps.
+    /// Timestamp servers.
     Timestamps,
-    /// The way to a third node, for one that does not reach it.
+    /// Relaying to a third node that the sender cannot reach directly.
     Detours,
-    /// Replica groups that the node drives.
+    /// The replica groups that the node drives.
     Groups,
-    /// Its copies of leaderless tables.
+    /// The node's replicas of leaderless tables.
     Leaderless,
     /// The high-water marks of the nodes' stores.
     Marks,
-    /// Whether the node belongs to a cluster, and the request to found one.
+    /// Checking whether the node belongs to a cluster, and creating a new one.
     Bootstrap,
 }
 
 impl Service {
-    /// All of them.
+    /// All services.
     pub const ALL: &'static [Service] = &[
         Service::Membership,
         Service::Consensus,
@@ -86,7 +88,7 @@ impl Service {
         Service::Bootstrap,
     ];
 
-    /// Its name on the wire: never changed.
+    /// Returns the service's name on the wire, which must never change.
     pub fn name(self) -> &'static str {
         match self {
             Service::Membership => "membership",
@@ -102,41 +104,42 @@ impl Service {
         }
     }
 
-    /// The service of that name.
+    /// Looks up a service by its wire name.
     pub fn by_name(name: &str) -> Option<Service> {
         Self::ALL.iter().copied().find(|service| service.name() == name)
     }
 }
 
-/// Why a question has no answer, and what that says about whether it was taken.
+/// An RPC failure, classified by whether the request may have been executed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Failure {
-    /// It did not get there: nothing was done.
+    /// The request was not delivered and had no effect.
     #[error("{0}")]
     Unreached(Error),
-    /// Nobody listens at the address, says its host: nothing was done, and the process is gone.
+    /// The host refused the connection, so the request had no effect and the process is not running.
     #[error("{0}")]
     Absent(Error),
-    /// It was sent, and no answer has come: it may have been taken.
+    /// The request was sent but no response arrived. It may have been executed.
     #[error("{0}")]
     Lost(Error),
-    /// The one who was asked says no.
+    /// The remote node returned an error.
     #[error("{0}")]
     Answered(Error),
 }
 
 impl Failure {
-    /// A node that was not reached.
+    /// Creates the error for an unreachable node.
     pub fn unreached(address: &str, why: impl fmt::Display) -> Failure {
         Failure::Unreached(unavailable(format!("node at {address} cannot be reached: {why}")))
     }
 
-    /// A question without an answer.
+    /// Creates the error for a request that got no response.
     pub fn lost(address: &str, why: impl fmt::Display) -> Failure {
-        Failure::Lost(unavailable(format!("node at {address} has not answered: {why}")))
+        Failure::Lost(unavailable(format!("node at {address} did not respond: {why}")))
     }
 
-    /// The error that it is to a client. Whoever asked for a change has to say of [`Failure::Lost`] that its outcome is not known.
+    /// Converts the failure to a client error. If the request was a write, the caller must mark a [`Failure::Lost`] as
+    /// indeterminate.
     pub fn error(self) -> Error {
         match self {
             Failure::Unreached(error) | Failure::Absent(error) | Failure::Lost(error) | Failure::Answered(error) => {
@@ -156,67 +159,69 @@ fn unavailable(message: String) -> Error {
     Error::new(ErrorKind::SiteUnavailable, message)
 }
 
-/// The way to other nodes.
+/// The client side of RPC to other nodes.
 #[dyn_async]
 pub trait Transport: Send + Sync + fmt::Debug {
-    /// Asks the node at an address, and waits for the answer no longer than given.
+    /// Sends a request to the node at `address` and waits at most `timeout` for the response.
     ///
     /// # Errors
-    /// Each [`Failure`].
+    /// Any [`Failure`].
     async fn ask(&self, address: &str, service: Service, question: Bytes, within: Duration) -> Result<Bytes, Failure>;
 
-    /// Begins a conversation with the node at an address. `opening` is its first message. That it was taken is known from the first answer, not
-    /// from the return of this call.
+    /// Opens a stream to the node at `address`, with `opening` as its first message. Only the first response confirms
+    /// that the peer has accepted the stream.
     ///
     /// # Errors
-    /// [`Failure::Unreached`], [`Failure::Absent`]; the others come in the conversation.
+    /// [`Failure::Unreached`] or [`Failure::Absent`]. Other errors are delivered on the stream.
     async fn converse(&self, address: &str, service: Service, opening: Bytes) -> Result<Conversation, Failure>;
 
-    /// It is known that nothing more comes back of what was begun with the node at an address: that is [lost](Failure::Lost) at once.
+    /// Immediately fails all pending calls and streams to `address` with [`Failure::Lost`]. Used when the node is known
+    /// not to respond anymore.
     fn give_up(&self, address: &str) {
         let _ = address;
     }
 }
 
-/// Who answers for one [`Service`] of a node.
+/// The handler of one [`Service`] on a node.
 #[dyn_async]
 pub trait Answerer: Send + Sync {
-    /// Answers a question of another node.
+    /// Handles a request from another node.
     ///
     /// # Errors
-    /// They go to the one who asked, as they are.
+    /// Errors are returned to the caller unchanged.
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes, Error>;
 
-    /// Holds a conversation to its end. Returning ends it; so does an error, or a panic, of which the other side hears as the last thing.
+    /// Handles a stream until it ends. Returning closes the stream. An error or a panic also closes it and is delivered
+    /// to the peer as the last item.
     ///
     /// # Errors
-    /// They go to the other side, as they are.
+    /// Errors are delivered to the peer unchanged.
     async fn converse(&self, from: NodeId, opening: Bytes, conversation: Conversation) -> Result<(), Error> {
         let _ = (from, opening, conversation);
-        Err(Error::unsupported("a conversation with this service is not supported"))
+        Err(Error::unsupported("this service does not support streams"))
     }
 }
 
-/// Everything that a node answers. What is not in it is refused.
+/// A node's handlers by service. Requests for other services are rejected.
 #[derive(Clone, Default)]
 pub struct Answerers(BTreeMap<Service, Arc<dyn Answerer>>);
 
 impl Answerers {
-    /// Has a service answered.
+    /// Registers the handler of a service.
     #[must_use]
     pub fn with(mut self, service: Service, answerer: Arc<dyn Answerer>) -> Self {
         self.0.insert(service, answerer);
         self
     }
 
-    /// Who answers for a service.
+    /// Returns the handler of a service.
     ///
     /// # Errors
-    /// `NotSupported`: nobody.
+    /// `NotSupported` if none is registered.
     pub fn of(&self, service: Service) -> Result<&Arc<dyn Answerer>, Error> {
         self.0
             .get(&service)
-            .ok_or_else(|| Error::unsupported(format!("the service {} at this node is not supported", service.name())))
+            .ok_or_else(|| Error::unsupported(format!("service {} is not supported by this node", service.name())))
     }
 }
 
@@ -226,29 +231,30 @@ impl fmt::Debug for Answerers {
     }
 }
 
-/// One end of a conversation. Dropping it ends the conversation; what was sent before still arrives.
+/// One end of a bidirectional stream. Dropping it closes the stream, but messages already sent are still delivered.
 ///
-/// Each half can be dropped alone. Without `outgoing`, the other end hears that nothing more comes, and may go on talking; what an
-/// answerer says ends with its return, though, not before. Without `incoming`, an end may go on talking as well, and what the other one says is thrown away, or
-/// refused there.
+/// The halves can be dropped separately. Dropping `outgoing` signals end-of-stream to the peer, which may keep sending.
+/// On the handler's side, however, end-of-stream is only signaled when the handler returns. After dropping `incoming`,
+/// this end may keep sending, and the peer's messages are discarded or fail on its side.
 #[derive(Debug)]
 pub struct Conversation {
-    /// What goes out.
+    /// The sending half.
     pub outgoing: Outgoing,
-    /// What comes in.
+    /// The receiving half.
     pub incoming: Incoming,
 }
 
-/// The way out of a conversation.
+/// The sending half of a stream.
 #[derive(Clone, Debug)]
 pub struct Outgoing(mpsc::Sender<Result<Bytes, Error>>);
 
-/// The way in.
+/// The receiving half of a stream.
 #[derive(Debug)]
 pub struct Incoming(mpsc::Receiver<Result<Bytes, Error>>);
 
 impl Conversation {
-    /// Both ends of a new one. A transport hands one to whoever converses, and carries what comes out of the other.
+    /// Creates both ends of a new stream. A transport gives one end to the application and forwards the messages of the
+    /// other.
     pub fn pair() -> (Conversation, Conversation) {
         let (there, from_here) = mpsc::channel(WAITING);
         let (here, from_there) = mpsc::channel(WAITING);
@@ -258,17 +264,17 @@ impl Conversation {
 }
 
 impl Outgoing {
-    /// Sends a message, and waits while too many are on their way.
+    /// Sends a message, waiting while too many are in flight.
     ///
     /// # Errors
-    /// `SiteUnavailable`: the conversation is over; why is the last thing that comes in. `ProgramLimit`: the message is too large, and was
-    /// not sent; the conversation goes on.
+    /// `SiteUnavailable` if the stream is closed; the receiving half then yields the cause. `ProgramLimit` if the
+    /// message is too large; it is not sent, and the stream stays open.
     pub async fn send(&self, message: Bytes) -> Result<(), Error> {
         within(MAX_MESSAGE, &message)?;
         self.0.send(Ok(message)).await.map_err(|_| over())
     }
 
-    /// Sends the error with which the conversation ends.
+    /// Sends the error that terminates the stream.
     ///
     /// # Errors
     /// As `send`.
@@ -276,24 +282,24 @@ impl Outgoing {
         self.0.send(Err(error)).await.map_err(|_| over())
     }
 
-    /// Resolves when the other end is gone. That it has only stopped talking is not enough.
+    /// Waits until the other end is gone. It is not enough that the peer has stopped sending.
     pub async fn closed(&self) {
         self.0.closed().await;
     }
 }
 
 fn over() -> Error {
-    unavailable("the conversation with another node is over".to_owned())
+    unavailable("the stream to another node is closed".to_owned())
 }
 
 impl Incoming {
-    /// The next message; `None`: the other end has ended the conversation in order. An error is the last thing that comes. Whoever gives up waiting loses
-    /// nothing.
+    /// Returns the next message, or `None` if the peer has closed the stream cleanly. An error is always the last item.
+    /// This method is cancel-safe.
     pub async fn next(&mut self) -> Option<Result<Bytes, Error>> {
         self.0.recv().await
     }
 
-    /// As `next`, for who is polled as well.
+    /// Like `next`, for use in `poll` implementations.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Error>>> {
         self.0.poll_recv(context)
     }

@@ -1,58 +1,59 @@
-//! What VERIFY finds: how the copies at the sites are otherwise than the catalog, and one another, say.
+//! The results of VERIFY: differences between replicas and the catalog, and between replicas of one fragment.
 //!
-//! Invariant: a copy that was looked at is in [`Summary::copies`]; one that was not is the subject of a finding that says why.
+//! Invariant: every replica is either counted in [`Summary::copies`] or has a finding that explains why it was not
+//! checked.
 
-/// What verifying tells, as it goes.
+/// An event in the output stream of a verification.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Verified {
-    /// Something is wrong.
+    /// A problem was found.
     Finding(Finding),
-    /// A table is done.
+    /// A table has been checked completely.
     Table(Summary),
 }
 
-/// One thing that is wrong.
+/// A problem found by VERIFY.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finding {
-    /// The table; none where it is about a site as a whole.
+    /// The table, or `None` if the finding concerns a whole site.
     pub table: Option<String>,
-    /// The fragment; none as above.
+    /// The fragment, or `None` if the finding concerns a whole site.
     pub fragment: Option<String>,
     /// The site.
     pub site: String,
-    /// What it is.
+    /// The kind of problem.
     pub kind: FindingKind,
-    /// The key of a row (the first few, where there are many), a column, an index, a table, a prepared transaction.
+    /// The affected object: the first few row keys, a column, an index, a table or a prepared transaction.
     pub object: Option<String>,
-    /// How many rows, where it is about rows.
+    /// The number of affected rows, if applicable.
     pub rows: Option<u64>,
-    /// What there is, and what should be.
+    /// A description of the actual and expected state.
     pub detail: String,
 }
 
 /// Kinds of findings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FindingKind {
-    /// The site's table is not what the definition says.
+    /// The table on the site does not match its definition.
     Drift,
     /// Rows that belong to another fragment, or to none.
     Misplaced,
-    /// Rows that another copy has, and this one has not.
+    /// Rows that exist in another replica but not in this one.
     Missing,
-    /// Rows that another copy has not.
+    /// Rows that exist in this replica but not in another.
     Extra,
-    /// Rows whose values are others than in another copy.
+    /// Rows whose values differ from those in another replica.
     Different,
-    /// The copy cannot be read.
+    /// The replica cannot be read.
     Unreadable,
     /// The site cannot be reached.
     Unavailable,
-    /// A prepared transaction that nobody is going to end.
+    /// A prepared transaction that will not be resolved automatically.
     Orphaned,
 }
 
 impl FindingKind {
-    /// As results show it.
+    /// Returns the name shown in results.
     pub fn name(self) -> &'static str {
         match self {
             FindingKind::Drift => "drift",
@@ -67,17 +68,17 @@ impl FindingKind {
     }
 }
 
-/// What was looked at of a table.
+/// The totals for one verified table.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Summary {
     /// The table.
     pub table: String,
-    /// Its fragments.
+    /// The number of fragments.
     pub fragments: u64,
-    /// Copies that were looked at.
+    /// The number of replicas checked.
     pub copies: u64,
-    /// Rows of those copies that were compared with another copy's.
+    /// The number of rows that were compared with another replica.
     pub compared: u64,
-    /// What was found.
+    /// The number of findings.
     pub findings: u64,
 }

@@ -1,12 +1,12 @@
-//! A request that is repeated until it is answered: who waits for the answer, and when to ask again.
+//! Timeout and retry state for a request that is repeated until it gets a response.
 //!
-//! Invariant: at any moment one request is under way or one pause is running, never both, so a site that is down gets one
-//! request per pause and not a growing heap of them.
+//! Invariant: either one request is in flight or one backoff delay is running, never both. An unavailable site
+//! therefore receives one request per delay, and requests do not accumulate.
 
 use crate::time::{Backoff, Time};
 use std::time::Duration;
 
-/// The state of such a request.
+/// The retry state of one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Attempt {
     failures: u32,
@@ -15,19 +15,19 @@ pub(crate) struct Attempt {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
-    /// It is under way; without an answer by then it counts as lost.
+    /// The request is in flight and counts as lost if there is no response by the deadline.
     Answer { by: Time },
-    /// It failed; ask again then.
+    /// The request failed and is retried at the given time.
     Retry { at: Time },
 }
 
 impl Attempt {
-    /// The request has just been sent for the first time.
+    /// Creates the state of a request that was just sent for the first time.
     pub(crate) fn sent(now: Time, timeout: Duration) -> Self {
         Attempt { failures: 0, next: Next::Answer { by: now + timeout } }
     }
 
-    /// No answer will come to the request under way.
+    /// Records that the request in flight will get no response, and schedules a retry.
     pub(crate) fn lost(&mut self, now: Time, retry: Backoff) {
         if let Next::Answer { .. } = self.next {
             self.failures = self.failures.saturating_add(1);
@@ -35,7 +35,7 @@ impl Attempt {
         }
     }
 
-    /// Whether the request is to be sent again now; then it counts as sent.
+    /// Returns true if the request must be resent now, and if so marks it as sent.
     pub(crate) fn poll(&mut self, now: Time, timeout: Duration, retry: Backoff) -> bool {
         match self.next {
             Next::Answer { by } if by <= now => {
@@ -50,7 +50,7 @@ impl Attempt {
         }
     }
 
-    /// When to poll next.
+    /// Returns the time of the next poll.
     pub(crate) fn wake_at(&self) -> Time {
         match self.next {
             Next::Answer { by } => by,
@@ -58,7 +58,7 @@ impl Attempt {
         }
     }
 
-    /// Whether no earlier request can have had an effect unseen.
+    /// Returns true if this is the first attempt, so no earlier request can have taken effect unobserved.
     pub(crate) fn is_first(&self) -> bool {
         self.failures == 0
     }

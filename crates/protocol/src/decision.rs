@@ -1,21 +1,21 @@
-//! The record that decides a transaction.
+//! The commit decision record.
 
 use crate::gid::TransactionId;
 use atoll_model::{ParticipantId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// "This transaction commits", and where its prepared branches are. There are no records of aborts: a transaction without a record
-/// that can get none any more is aborted (presumed abort).
+/// The record that a transaction commits, with the locations of its prepared branches. Aborts are not recorded: a
+/// transaction is aborted if it has no record and can no longer get one (presumed abort).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Decision {
     /// The transaction.
     pub transaction: TransactionId,
-    /// Participants with a prepared branch, which has to be committed before the record may be forgotten.
+    /// Participants with a prepared branch. All of these must commit before the record is deleted.
     pub prepared: Vec<ParticipantId>,
-    /// Where this record is, if not in the coordinator's log.
+    /// The participant that stores this record, if it is not in the coordinator's log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger: Option<ParticipantId>,
-    /// When it commits, as the cluster counts time: whoever records the decision puts it in.
+    /// The cluster-wide commit timestamp, set by the component that records the decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timestamp: Option<Timestamp>,
 }

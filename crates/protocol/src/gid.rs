@@ -1,15 +1,16 @@
-//! Names of distributed transactions and of their branches, as prepared transactions carry them at the sites.
+//! Names of distributed transactions and their branches, as used for prepared transactions at the sites.
 //!
-//! `atoll_<cluster>_<node>-<run>_<sequence>` names a transaction: the cluster in 16 hexadecimal digits; the node that
-//! coordinates it, with the number of that node's start; and a number that counts up from each start. A name is used once,
-//! provided that the number of the start is durable before it is used. `_<participant>` makes it the name of a branch, a [`Gid`]:
-//! two databases of one PostgreSQL server share a name space of prepared transactions. A further `_<decider>` stands in the names
-//! of transactions whose decision lies at that participant instead of the coordinator's log, so that who finds the branch knows
-//! whom to ask.
+//! A transaction is named `atoll_<cluster>_<node>-<run>_<sequence>`. The parts are the cluster ID in 16 hexadecimal
+//! digits, the coordinating node and its incarnation number, and a counter that restarts with each incarnation. Names
+//! are unique, provided that the incarnation number is durable before it is used.
 //!
-//! Invariant: what [`FromStr`] takes is exactly what [`Display`](fmt::Display) writes. Whatever else lies at a site, prepared
-//! by another program or another cluster, is never taken for ours. Names fit PostgreSQL (199 bytes) as a whole, and XA (64 bytes
-//! each) as `gtrid` and `bqual`.
+//! A branch name ([`Gid`]) appends `_<participant>`, because the databases of one PostgreSQL server share a namespace
+//! for prepared transactions. If a participant stores the decision instead of the coordinator's log, `_<decider>` is
+//! appended too, so that recovery can find the decision from the name.
+//!
+//! Invariant: [`FromStr`] accepts exactly what [`Display`](fmt::Display) writes. A transaction prepared by another
+//! program or cluster is never mistaken for one of this cluster. A full name fits PostgreSQL's limit (199 bytes), and
+//! its `gtrid` and `bqual` parts fit XA's (64 bytes each).
 
 use atoll_model::{ClusterId, NodeId, ParticipantId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -18,30 +19,30 @@ use std::str::FromStr;
 
 const PREFIX: &str = "atoll";
 
-/// One run of a node: the node, and the number of its start.
+/// One start of a node, identified by the node ID and an incarnation number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Incarnation {
     /// The node.
     pub node: NodeId,
-    /// Counts the node's starts. Durable before it is used.
+    /// The incarnation number, which increases with each start. It is durable before it is used.
     #[serde(rename = "epoch")]
     pub run: u32,
 }
 
-/// A transaction over several participants.
+/// The ID of a transaction that spans several participants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct TransactionId {
-    /// Whose it is.
+    /// The cluster that runs the transaction.
     pub cluster: ClusterId,
-    /// Who coordinates it.
+    /// The node incarnation that coordinates the transaction.
     pub coordinator: Incarnation,
-    /// Which one of the coordinator's.
+    /// The sequence number within the coordinator's incarnation.
     pub sequence: u64,
 }
 
 impl TransactionId {
-    /// The name of its branch at a participant; `ledger` is the participant at which the decision is recorded, if it is not in the
-    /// coordinator's log.
+    /// Returns the name of the transaction's branch at `participant`. `ledger` is the participant that stores the
+    /// decision, if it is not in the coordinator's log.
     pub fn branch(self, participant: ParticipantId, ledger: Option<ParticipantId>) -> Gid {
         Gid { transaction: self, participant, ledger }
     }
@@ -52,14 +53,14 @@ impl TransactionId {
 pub struct Gid {
     /// The transaction.
     pub transaction: TransactionId,
-    /// Where the branch is.
+    /// The participant that runs the branch.
     pub participant: ParticipantId,
-    /// Where the decision is, if not in the coordinator's log.
+    /// The participant that stores the decision, if it is not in the coordinator's log.
     pub ledger: Option<ParticipantId>,
 }
 
 impl Gid {
-    /// The branch qualifier (`bqual`) of XA; its `gtrid` is the transaction's name.
+    /// Returns the XA branch qualifier (`bqual`). The `gtrid` is the transaction name.
     pub fn qualifier(&self) -> String {
         match self.ledger {
             None => self.participant.to_string(),
@@ -67,20 +68,20 @@ impl Gid {
         }
     }
 
-    /// Reads the two parts that `XA RECOVER` gives.
+    /// Parses the two parts of a name returned by `XA RECOVER`.
     ///
     /// # Errors
-    /// [`Foreign`].
+    /// Returns [`ForeignName`] if Atoll did not generate the name.
     pub fn from_xa(gtrid: &str, bqual: &str) -> Result<Gid, Foreign> {
         let gid: Gid = format!("{gtrid}_{bqual}").parse()?;
-        // The border between the two parts has to be where we put it.
+        // The name must be split between `gtrid` and `bqual` exactly as Atoll splits it.
         if gid.qualifier() == bqual { Ok(gid) } else { Err(Foreign) }
     }
 }
 
-/// A name that is not one of Atoll's.
+/// The error for a transaction name that Atoll did not generate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("not the name of a transaction of Atoll")]
+#[error("not an Atoll transaction name")]
 pub struct Foreign;
 
 impl fmt::Display for Incarnation {
@@ -142,12 +143,12 @@ fn number<T: FromStr>(part: Option<&str>) -> Result<T, Foreign> {
     part.ok_or(Foreign)?.parse().map_err(|_| Foreign)
 }
 
-/// Only the one way of writing a name is ours: `+1`, `01` and capitals are somebody else's.
+/// Accepts only the canonical spelling of a name. Variants such as `+1`, `01` or uppercase digits are foreign.
 fn canonical<T: fmt::Display>(value: T, at_end: bool, text: &str) -> Result<T, Foreign> {
     if at_end && value.to_string() == text { Ok(value) } else { Err(Foreign) }
 }
 
-// In decision records, as text.
+// Decision records store the ID as text.
 impl Serialize for TransactionId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
@@ -194,7 +195,7 @@ mod tests {
     #[test]
     fn names_fit_the_engines() {
         let gid = LARGEST.branch(ParticipantId(u32::MAX), Some(ParticipantId(u32::MAX)));
-        assert!(gid.to_string().len() <= 199, "GIDSIZE of PostgreSQL is 200 with its final zero");
+        assert!(gid.to_string().len() <= 199, "PostgreSQL's GIDSIZE is 200, including the terminating zero");
         assert!(gid.transaction.to_string().len() <= 64, "MAXGTRIDSIZE of XA");
         assert!(gid.qualifier().len() <= 64, "MAXBQUALSIZE of XA");
     }
@@ -230,8 +231,16 @@ mod tests {
             assert_eq!(name.parse::<Gid>(), Err(Foreign), "{name:?}");
         }
         assert_eq!("atoll_0000000000c0ffee_3-17_42_2".parse::<TransactionId>(), Err(Foreign));
-        assert_eq!(Gid::from_xa("atoll_0000000000c0ffee_3-17", "42_2"), Err(Foreign), "parts cut elsewhere");
-        assert_eq!(Gid::from_xa("atoll_0000000000c0ffee_3-17_42_2", "5"), Err(Foreign), "parts cut elsewhere");
+        assert_eq!(
+            Gid::from_xa("atoll_0000000000c0ffee_3-17", "42_2"),
+            Err(Foreign),
+            "the name is split at the wrong position"
+        );
+        assert_eq!(
+            Gid::from_xa("atoll_0000000000c0ffee_3-17_42_2", "5"),
+            Err(Foreign),
+            "the name is split at the wrong position"
+        );
     }
 
     #[test]

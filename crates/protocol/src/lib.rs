@@ -1,46 +1,62 @@
-//! The distributed protocols, as state machines without I/O: inputs go in, effects come out, and time is an input.
+//! The distributed protocols, implemented as state machines without I/O. Each takes inputs, including the current time,
+//! and returns effects.
 //!
-//! * [`commit`]: the coordinator of one transaction over several participants. Two-phase commit (Gray, *Notes on Data Base Operating
-//!   Systems*, 1978) in the form *presumed abort*, with read-only participants left out (Mohan, Lindsay, Obermarck, *Transaction Management
-//!   in the R\* Distributed Database Management System*, TODS 11(4), 1986), one-phase commit and the *last agent* (Samaras, Britton,
-//!   Citron, Mohan, *Two-Phase Commit Optimizations and Tradeoffs in the Commercial Environment*, ICDE 1993).
-//! * [`recovery`]: what is in doubt after a crash of the coordinator, a participant, or the network between, is found and finished.
-//! * [`snapshot`]: reads over several sites that see, of each commit, everything or nothing.
-//! * [`group`]: the replicated log of a replica group, whose members only store.
-//! * [`timestamp`]: unique timestamps in real-time order, from servers without a leader.
-//! * [`membership`]: which nodes there are and which of them live: heartbeats, a phi-accrual failure detector, gossip.
-//! * [`view`]: which nodes run transactions together, so that each knows all others.
-//! * [`locks`]: what one of them has to have alone, or shares with others.
-//! * [`election`]: who should do what only one may do (three policies), and who does: an epoch, a lease, a fence.
+//! * [`commit`]: coordinates one transaction across several participants. It implements two-phase commit (Gray, *Notes
+//!   on Data Base Operating Systems*, 1978) with *presumed abort* and the read-only optimization (Mohan, Lindsay,
+//!   Obermarck, *Transaction Management in the R\* Distributed Database Management System*, TODS 11(4), 1986), and with
+//!   the one-phase and *last agent* optimizations (Samaras, Britton, Citron, Mohan, *Two-Phase Commit Optimizations and
+//!   Tradeoffs in the Commercial Environment*, ICDE 1993).
+//! * [`recovery`]: finds and resolves in-doubt transactions after a failure of the coordinator, a participant or the
+//!   network.
+//! * [`snapshot`]: ensures that a read across several sites sees either all or none of each commit.
+//! * [`group`]: the replicated log of a replica group, whose members are passive storage.
+//! * [`timestamp`]: unique timestamps in real-time order, issued by servers without a leader.
+//! * [`membership`]: tracks the nodes and their liveness with heartbeats, a phi-accrual failure detector and gossip.
+//! * [`view`]: agreement on the set of nodes that run transactions together.
+//! * [`locks`]: exclusive and shared locks among those nodes.
+//! * [`election`]: nominates a node for a singleton role by one of three policies, and protects the role with an epoch,
+//!   a lease and a fence.
 //!
-//! Nothing here reads a clock, spawns, logs or draws random numbers, so every run can be repeated. `tests/scripts` shows what the
-//! machines do, as conversations; `tests/{exploration,membership,election}.rs` have them live through loss, repetition, delay, sleep and crashes.
+//! This crate never reads a clock, spawns a task, logs or generates random numbers, so every execution is reproducible.
+//! `tests/scripts` documents the state machines as input and output transcripts.
+//! `tests/{exploration,membership,election}.rs` run them under message loss, duplication, delay, process suspension and
+//! crashes.
 //!
-//! # A driver
+//! # Drivers
 //!
-//! It owns the machines, hands them what happens, and carries out the effects in order, those of one step without waiting for each other's
-//! answers. It calls each machine with `Tick` when [`commit::Commit::wake_at`] and its like say so. The machines are
-//! connected: `Enter`, `Applied` and `Withdraw` of a commit go to the snapshots, whose `Admit` goes back; an answer with pending participants
-//! is `Overdue` there; `Sweep` goes to recovery, whose `Settled` goes to the snapshots.
+//! A driver owns the state machines, passes events to them and executes their effects in order. It starts all effects
+//! of one step without waiting for their responses. It sends `Tick` to each state machine at the time returned by
+//! [`commit::Commit::wake_at`] or its equivalent. It also routes effects between the state machines:
 //!
-//! # What is relied on
+//! * `Enter`, `Applied` and `Withdraw` from a commit go to the snapshot state machine, and its `Admit` goes back to the
+//!   commit.
+//! * A client response with pending participants becomes `Overdue` for the snapshot state machine.
+//! * `Sweep` goes to recovery, and recovery's `Settled` goes to the snapshot state machine.
 //!
-//! 1. `Prepared`, `Committed` and `Logged` are said when they are *durable* (at MySQL that takes `innodb_flush_log_at_trx_commit = 1`).
-//!    PostgreSQL flushes `PREPARE TRANSACTION` and `COMMIT PREPARED` whatever `synchronous_commit` says.
-//! 2. `Committed` is said when every snapshot opened from then on shows the transaction.
-//! 3. `Refused` means rolled back for certain. Whoever does not know says `Lost`; that is the only safe answer to a broken connection.
-//! 4. `Missing` means that there is no prepared branch of that name, not that it cannot be had now. PostgreSQL says 42704 for the one and 55000
-//!    ("is busy") for the other. MySQL and MariaDB say `XAER_NOTA` for both while the session that prepared is still connected: the
-//!    adapter looks into `XA RECOVER`, and says `Lost` if the name is there.
-//! 5. A list of prepared branches is complete, or `ListFailed`. (A user without `XA_RECOVER_ADMIN` gets an error from MySQL.)
-//! 6. One run of a node at a time has its data directory, and the number of the run is durable before the first name is made from it.
-//! 7. A transaction is in the set of active ones from before its first effect until `Done` was carried out, panics included.
-//! 8. "Not recorded", said by a log or a ledger that was asked, is final.
-//! 9. The clock behind [`Time`] goes on while the process or its machine sleeps (`CLOCK_BOOTTIME`), at a rate within
-//!    [`election::holder::Options::skew`] of true.
-//! 10. What replicates the holder's register applies proposals by [`election::holder::Register::change`], in one order, at every node; and whatever
-//!     a holder changes asks a [`election::Fence`] that is stored with it. A holder that begins first has its epoch admitted by the fences of
-//!     all places that it will read or change.
+//! # Assumptions
+//!
+//! 1. `Prepared`, `Committed` and `Logged` are reported only when they are *durable*. On MySQL this requires
+//!    `innodb_flush_log_at_trx_commit = 1`. PostgreSQL flushes `PREPARE TRANSACTION` and `COMMIT PREPARED` regardless
+//!    of `synchronous_commit`.
+//! 2. `Committed` is reported only when the transaction is visible to every later snapshot.
+//! 3. `Rejected` means that the branch is certainly rolled back. If the outcome is unknown, as after a broken
+//!    connection, the driver must report `Lost`.
+//! 4. `Missing` means that no prepared branch has that name, not that the branch is temporarily unavailable. PostgreSQL
+//!    returns 42704 for the former and 55000 ("is busy") for the latter. MySQL and MariaDB return `XAER_NOTA` for both
+//!    while the preparing session is still connected, so the adapter checks `XA RECOVER` and reports `Lost` if the name
+//!    is listed.
+//! 5. A list of prepared branches is complete, or else `ListFailed` is reported. (MySQL returns an error to a user
+//!    without `XA_RECOVER_ADMIN`.)
+//! 6. Only one incarnation of a node uses its data directory at a time. The incarnation number is durable before it is
+//!    used in a transaction name.
+//! 7. A transaction is in the active set from before its first effect until `Done` has been executed, even if a panic
+//!    occurs.
+//! 8. When a decision log or ledger reports that a decision is not recorded, that result is final.
+//! 9. The clock behind [`Time`] keeps running while the process or machine is suspended (`CLOCK_BOOTTIME`). Its rate is
+//!    within [`election::holder::Options::skew`] of real time.
+//! 10. The holder's register is replicated by applying proposals with [`election::holder::Register::change`] in the
+//!     same order on every node. Every resource that a holder changes checks an [`election::Fence`] that is stored with
+//!     it. A new holder first gets its epoch admitted by the fences of all resources that it will read or change.
 //!
 //! | | PostgreSQL | MySQL, MariaDB |
 //! |---|---|---|
@@ -48,16 +64,20 @@
 //! | `Commit` | `COMMIT PREPARED 'gid'` | `XA COMMIT 'gtrid','bqual'` |
 //! | `Abort` | `ROLLBACK`, or `ROLLBACK PREPARED 'gid'` | `XA ROLLBACK 'gtrid','bqual'` |
 //! | `List` | `pg_prepared_xacts` of this database | `XA RECOVER` |
-//! | a record in a ledger | a row with the transaction's name as its key, inserted first in the branch that commits with it | the same |
-//! | asking a ledger | insert "aborted" under that key: this waits for a branch that is still committing, and keeps a late one from it | the same |
+//! | ledger record | a row keyed by the transaction name, inserted first in the deciding branch | same |
+//! | ledger query | insert "aborted" under that key, which waits for a committing branch and makes a late one fail | same |
 //!
-//! # What it does not give
+//! # Limitations
 //!
-//! Participants commit one after the other, and each gives its locks back when it does. A check that spans participants (a foreign key, a
-//! unique key over fragments) must therefore hold locks at each participant that it looks at, and wait for windows that are open there
-//! ([`snapshot`]); a snapshot read alone may look between two commits. And two-phase commit blocks: while a coordinator that voted
-//! branches wait for is down, and its log with it, they stay in doubt. Putting the log into a replicated state machine ends that
-//! (Gray, Lamport, *Consensus on Transaction Commit*, TODS 31(1), 2006), and needs nothing else here: [`recovery::Input::Died`] hands it over.
+//! Participants commit at different times, and each releases its locks when it commits. A snapshot read alone may
+//! therefore observe the state between two of these commits. A check that spans participants, such as a foreign key or
+//! a unique key across fragments, must hold locks at each participant that it reads and wait for the commit windows
+//! that are open there ([`snapshot`]).
+//!
+//! Two-phase commit is a blocking protocol: while a coordinator and its log are unavailable, its prepared branches stay
+//! in doubt. Storing the log in a replicated state machine avoids this (Gray, Lamport, *Consensus on Transaction
+//! Commit*, TODS 31(1), 2006). That requires no change to this crate, because [`recovery::Input::Died`] hands the
+//! transactions over to another node.
 
 mod attempt;
 pub mod commit;

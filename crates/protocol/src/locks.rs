@@ -1,44 +1,47 @@
-//! Locks of nodes, which they keep until another node wants them.
+//! Cluster-wide locks that a node caches until another node needs them.
 //!
-//! A node takes a lock once, for all its transactions, and keeps it when none of them needs it any more; what does not go with another node's wish
-//! is called back (callback locking: Howard et al., *Scale and Performance in a Distributed File System*, TOCS 6(1), 1988; the token manager of
-//! GPFS, FAST 2002). So nodes that work on different things never ask, and one that does the same again and again asks once.
+//! A node acquires a lock once for all its transactions, and retains it when they no longer use it. The lock is
+//! recalled when another node makes a conflicting request (callback locking: Howard et al., *Scale and Performance in a
+//! Distributed File System*, TOCS 6(1), 1988; the token manager of GPFS, FAST 2002). Nodes that use different resources
+//! never contend, and repeated use of a resource costs a single request.
 //!
-//! [`Keeper`] says who has what, at one node; [`Cache`] is each node's end. What the two say to each other arrives in order; a node whose connection has
-//! ended is [`Keeper::gone`] once it cannot act on its locks any more.
+//! [`LockServer`] runs on one node and tracks all holders. Each node has a [`LockCache`]. Messages between the two must
+//! arrive in order. After a node disconnects, call [`LockServer::remove_node`] once the node can no longer act on its
+//! locks.
 //!
-//! A lock carries a number, the greatest that was ever given back with it (the value block of the VMS lock manager).
+//! Each lock carries a number: the greatest value that any holder passed when releasing it (like the value block of the
+//! VMS lock manager).
 //!
-//! Invariants: at no time do two nodes have locks on one thing that do not go together. Who has asked first is served first.
+//! Invariants: two nodes never hold conflicting locks on the same resource. Requests are granted in FIFO order.
 
 use crate::gid::Incarnation;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::Hash;
 
-/// What a lock is good for. Nothing, a [`None`] in its place, is less than either.
+/// A lock mode. In an `Option<Mode>`, [`None`] means no lock and is weaker than both modes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Mode {
-    /// Several nodes may have it.
+    /// Several nodes may hold the lock.
     Shared,
-    /// One node has it alone.
+    /// Only one node may hold the lock.
     Exclusive,
 }
 
-/// What the keeper tells a node.
+/// A message from the lock server to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Told<R> {
-    /// It has the lock, with its number.
+    /// The lock is granted in this mode, with its number.
     Granted(R, Mode, u64),
-    /// It is to keep no more than this, as soon as it can.
+    /// The node must downgrade the lock to at most this mode as soon as possible.
     Recalled(R, Option<Mode>),
 }
 
-/// Who has what.
+/// The central table of lock holders and waiters.
 #[derive(Debug)]
 pub struct Keeper<R> {
     locks: BTreeMap<R, Lock>,
-    /// Nodes may have locks that another keeper has given them.
+    /// True while nodes may still hold locks granted by a previous lock server.
     succeeds: bool,
 }
 
@@ -52,7 +55,7 @@ struct Lock {
 #[derive(Debug)]
 struct Holder {
     mode: Mode,
-    /// It was told to keep no more than this, and has not answered yet.
+    /// The mode that the holder was asked to downgrade to, until it responds.
     recalled: Option<Option<Mode>>,
 }
 
@@ -63,12 +66,13 @@ impl<R> Default for Keeper<R> {
 }
 
 impl<R: Copy + Ord> Keeper<R> {
-    /// Begins while nodes may still act on what another keeper has given them. So nobody gets anything alone before [`Keeper::is_alone`].
+    /// Creates a lock server while nodes may still act on locks granted by a previous one. No exclusive lock is granted
+    /// until [`LockServer::end_grace_period`] is called.
     pub fn succeeding() -> Keeper<R> {
         Keeper { succeeds: true, ..Keeper::default() }
     }
 
-    /// Nobody acts any more on what another keeper has given.
+    /// Records that no node acts on locks of a previous lock server any more. Returns the messages to send.
     pub fn is_alone(&mut self) -> Vec<(Incarnation, Told<R>)> {
         if !std::mem::take(&mut self.succeeds) {
             return vec![];
@@ -77,13 +81,14 @@ impl<R: Copy + Ord> Keeper<R> {
         resources.into_iter().flat_map(|resource| self.serve(resource)).collect()
     }
 
-    /// A node wants a lock.
+    /// Handles a node's lock request. Returns the messages to send.
     pub fn wants(&mut self, node: Incarnation, resource: R, mode: Mode) -> Vec<(Incarnation, Told<R>)> {
         self.locks.entry(resource).or_default().waiting.push_back((node, mode));
         self.serve(resource)
     }
 
-    /// A node has no more than this of a lock from now on, and gives the greatest number that it knows with it.
+    /// Handles a node's downgrade of a lock to `keep`, where `None` releases it. `number` is the node's greatest value
+    /// for the lock. Returns the messages to send.
     pub fn keeps(
         &mut self,
         node: Incarnation,
@@ -103,7 +108,7 @@ impl<R: Copy + Ord> Keeper<R> {
         self.serve(resource)
     }
 
-    /// A node is gone: its locks are free, and it waits for none.
+    /// Releases all locks of a node and cancels its requests. Returns the messages to send.
     pub fn gone(&mut self, node: Incarnation) -> Vec<(Incarnation, Told<R>)> {
         let concerned = |lock: &Lock| lock.holders.contains_key(&node) || lock.waiting.iter().any(|(n, _)| *n == node);
         let resources: Vec<R> =
@@ -119,7 +124,7 @@ impl<R: Copy + Ord> Keeper<R> {
         told
     }
 
-    /// Grants what can be granted, in the order of asking, and recalls what is in the way of the next.
+    /// Grants waiting requests in FIFO order, and recalls the locks that block the first one that cannot be granted.
     fn serve(&mut self, resource: R) -> Vec<(Incarnation, Told<R>)> {
         let mut told = vec![];
         let Some(lock) = self.locks.get_mut(&resource) else { return told };
@@ -130,7 +135,8 @@ impl<R: Copy + Ord> Keeper<R> {
             };
             let mut is_free = mode == Mode::Shared || !self.succeeds;
             for (other, holder) in &mut lock.holders {
-                // What it was told to give back may be on its way: it must not be taken for what it is granted now.
+                // The requester's response to an earlier recall may still be in flight. Wait for it, or it would be
+                // mistaken for a release of the new grant.
                 let awaited = *other == node && holder.recalled.is_some();
                 let disturbs = *other != node && Some(holder.mode) > most;
                 is_free &= !awaited && !disturbs;
@@ -154,7 +160,7 @@ impl<R: Copy + Ord> Keeper<R> {
     }
 }
 
-/// What a node has, and who uses it there.
+/// The locks that one node holds, and their use by local transactions.
 #[derive(Debug)]
 pub struct Cache<R> {
     locks: HashMap<R, Entry>,
@@ -166,14 +172,15 @@ struct Entry {
     asked: Option<Mode>,
     recalled: Option<Option<Mode>>,
     used: Users,
-    /// Transactions that wait for it here.
+    /// Local transactions that are waiting for the lock.
     waiting: Users,
-    /// Of those that waited for no more when it was last granted, how many have yet to take it or give up: it is theirs first, whoever else wants it.
+    /// The number of waiters that the last grant satisfies and that have not yet acquired the lock or given up. They
+    /// take priority over a recall.
     owed: usize,
     number: u64,
 }
 
-/// How many transactions there are for each mode.
+/// The number of transactions per lock mode.
 #[derive(Clone, Copy, Debug, Default)]
 struct Users {
     shared: usize,
@@ -188,7 +195,7 @@ impl Users {
         }
     }
 
-    /// Those for whom that is enough.
+    /// Returns the number of transactions whose request is satisfied by the `held` mode.
     fn content_with(self, has: Option<Mode>) -> usize {
         match has {
             None => 0,
@@ -206,18 +213,18 @@ impl Users {
     }
 }
 
-/// What comes of wanting a lock.
+/// The result of trying to acquire a lock from the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Taken {
-    /// It is there, to be [given back](Cache::gives).
+    /// The lock was acquired and must be [released](LockCache::release).
     Here,
-    /// The keeper has to be asked for it.
+    /// The caller must request the lock from the lock server.
     Ask,
-    /// It was asked for. Try again when something was granted.
+    /// The lock has already been requested. Retry after the next grant.
     Wait,
 }
 
-/// What a node has left of a lock, and the number that goes back with the rest.
+/// The mode that a node retains after a recall, and the lock's number to send back.
 pub type Left = (Option<Mode>, u64);
 
 impl<R> Default for Cache<R> {
@@ -227,10 +234,10 @@ impl<R> Default for Cache<R> {
 }
 
 impl<R: Copy + Eq + Hash> Cache<R> {
-    /// A transaction wants a lock.
+    /// Tries to acquire a lock for a transaction.
     pub fn takes(&mut self, resource: R, mode: Mode) -> Taken {
         let entry = self.locks.entry(resource).or_default();
-        // Who comes after a recall waits, so that others get their turn.
+        // Requests that arrive after a recall wait, so that other nodes are not starved.
         let is_open = entry.owed > 0 || entry.recalled.is_none_or(|most| Some(mode) <= most);
         if entry.has >= Some(mode) && is_open {
             *entry.used.of(mode) += 1;
@@ -244,12 +251,14 @@ impl<R: Copy + Eq + Hash> Cache<R> {
         Taken::Ask
     }
 
-    /// A transaction waits for a lock: what is granted meanwhile stays until it has had its chance, whoever else wants it.
+    /// Registers a waiting transaction. A lock granted in the meantime is not given up before the transaction has had a
+    /// chance to acquire it.
     pub fn waits(&mut self, resource: R, mode: Mode) {
         *self.locks.entry(resource).or_default().waiting.of(mode) += 1;
     }
 
-    /// It has taken the lock, or given up. What the keeper is to be told, if it waits for that.
+    /// Unregisters a waiter that acquired the lock or gave up. Returns the downgrade to send to the lock server if this
+    /// completes a recall.
     pub fn leaves(&mut self, resource: R, mode: Mode) -> Option<Left> {
         let entry = self.locks.get_mut(&resource)?;
         let waiting = entry.waiting.of(mode);
@@ -258,7 +267,7 @@ impl<R: Copy + Eq + Hash> Cache<R> {
         self.settle(resource)
     }
 
-    /// A transaction needs a lock no more. What the keeper is to be told, if it waits for that.
+    /// Releases a transaction's lock. Returns the downgrade to send to the lock server if this completes a recall.
     pub fn gives(&mut self, resource: R, mode: Mode) -> Option<Left> {
         let entry = self.locks.get_mut(&resource)?;
         let users = entry.used.of(mode);
@@ -266,7 +275,7 @@ impl<R: Copy + Eq + Hash> Cache<R> {
         self.settle(resource)
     }
 
-    /// The keeper has said something. What it is to be told in return, if that can be said now.
+    /// Handles a message from the lock server. Returns the downgrade to send back if a recall can be completed now.
     pub fn hears(&mut self, told: Told<R>) -> Option<(R, Left)> {
         let resource = match told {
             Told::Granted(resource, mode, number) => {
@@ -286,17 +295,17 @@ impl<R: Copy + Eq + Hash> Cache<R> {
         Some((resource, self.settle(resource)?))
     }
 
-    /// What this node has of a lock, used or not.
+    /// Returns the mode in which this node holds the lock, whether or not it is in use.
     pub fn has(&self, resource: R) -> Option<Mode> {
         self.locks.get(&resource).and_then(|entry| entry.has)
     }
 
-    /// The greatest number that is known of a lock.
+    /// Returns the greatest known number of a lock.
     pub fn number(&self, resource: R) -> u64 {
         self.locks.get(&resource).map_or(0, |entry| entry.number)
     }
 
-    /// Has a number go along when the lock is given back.
+    /// Raises the number that is sent to the lock server when the lock is given up.
     pub fn note(&mut self, resource: R, number: u64) {
         let entry = self.locks.entry(resource).or_default();
         entry.number = entry.number.max(number);
@@ -348,11 +357,11 @@ mod tests {
         assert_eq!(a.takes('t', Mode::Shared), Taken::Here);
         assert_eq!(a.gives('t', Mode::Shared), None);
         assert_eq!(a.has('t'), Some(Mode::Shared));
-        assert_eq!(a.takes('t', Mode::Shared), Taken::Here, "without asking");
+        assert_eq!(a.takes('t', Mode::Shared), Taken::Here, "a cached lock needs no request");
 
         assert_eq!(keeper.wants(B, 't', Mode::Exclusive), [(A, Told::Recalled('t', None))]);
-        assert_eq!(a.hears(Told::Recalled('t', None)), None, "it is in use");
-        assert_eq!(a.takes('t', Mode::Shared), Taken::Ask, "whoever comes now comes after B");
+        assert_eq!(a.hears(Told::Recalled('t', None)), None, "the lock is still in use");
+        assert_eq!(a.takes('t', Mode::Shared), Taken::Ask, "a new request should queue behind B");
         assert_eq!(keeper.wants(A, 't', Mode::Shared), []);
         a.note('t', 7);
         assert_eq!(a.gives('t', Mode::Shared), Some((None, 7)));
@@ -374,10 +383,11 @@ mod tests {
         assert!(keeper.locks.is_empty());
     }
 
-    /// To the keeper: a lock that is wanted, or what is left of it.
+    /// A message to the lock server: a request (`Ok`) or a downgrade (`Err`).
     type Message = (u8, Result<Mode, Left>);
 
-    /// Nodes whose transactions take and give locks at random; messages arrive in order, and late.
+    /// A simulation in which transactions on several nodes acquire and release locks at random. Messages are delayed
+    /// but arrive in order.
     struct World {
         rng: Rng,
         keeper: Keeper<u8>,
@@ -387,7 +397,7 @@ mod tests {
         taken: usize,
     }
 
-    /// A node's end, its transactions that have locks, and those that wait for one.
+    /// A node's lock cache, with the transactions that hold locks and those that wait.
     #[derive(Debug, Default)]
     struct Node {
         cache: Cache<u8>,
@@ -396,7 +406,7 @@ mod tests {
     }
 
     impl Node {
-        /// Whether it has taken the lock; what the keeper is asked for if not.
+        /// Tries to acquire a lock. Returns whether it succeeded and the request to send, if any.
         fn tries(&mut self, lock: u8, mode: Mode) -> (bool, Option<Message>) {
             match self.cache.takes(lock, mode) {
                 Taken::Here => {
@@ -431,7 +441,7 @@ mod tests {
                     self.taken += usize::from(taken);
                     self.from[at].extend(said);
                 }
-                // Whoever waits tries again, and sometimes gives up.
+                // A waiter retries, and sometimes gives up.
                 1 if !node.waiting.is_empty() => {
                     let which = self.rng.below(node.waiting.len());
                     let (lock, mode) = node.waiting[which];
@@ -462,7 +472,7 @@ mod tests {
             }
         }
 
-        /// Whether what is in use at different nodes goes together.
+        /// Asserts that no conflicting locks are in use on different nodes.
         fn check(&self, seed: u64) {
             for (at, node) in self.nodes.iter().enumerate() {
                 for (lock, mode) in &node.users {

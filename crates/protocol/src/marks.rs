@@ -1,30 +1,30 @@
-//! High-water marks: how a cluster notices that a node has returned with an empty or older store.
+//! High-water marks, which detect that a node has returned with an empty or outdated store.
 //!
-//! Every store keeps a [`History`] of the runs of its node, and extends it at each start, at each orderly stop and
-//! every few seconds. Nodes exchange all the histories that they know. Two versions of one node's history compare
-//! like two PostgreSQL timelines:
+//! Every store has a [`History`] of its node's incarnations. It is extended at each start, at each clean shutdown and
+//! every few seconds. Nodes exchange all histories that they have. Two versions of one node's history compare like two
+//! PostgreSQL timelines:
 //!
 //! | the store's version, compared with a peer's | meaning |
 //! |---|---|
 //! | contains it | the store is current |
-//! | is contained in it | the store is stale: it was replaced, or restored from a copy |
-//! | neither | a stale store has run unnoticed, so the cluster has two incompatible pasts |
+//! | is contained in it | the store is stale: it was replaced or restored from a backup |
+//! | neither | a stale store ran undetected, so the history has forked |
 //!
-//! A counter alone could not show the last case, because a stale store that keeps running overtakes the old value.
+//! A counter alone could not detect the last case, because a stale store that keeps running overtakes the old value.
 //!
-//! Invariant: a store begins a run only after a majority of the voters has reported nothing newer about it, or after
-//! it has rejoined the cluster in a new generation.
+//! Invariant: a store starts an incarnation only after a majority of the voters has reported no newer state of it, or
+//! after it has rejoined the cluster in a new generation.
 
 use atoll_model::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many runs a history keeps. A version that is older than all of them is taken to be an ancestor.
+/// Maximum number of incarnations in a history. A version that is older than all of them is assumed to be an ancestor.
 const MAX_RUNS: usize = 32;
 
-/// The identity of a node's store, and how far the store has got.
+/// The identity and progress of a node's store.
 ///
-/// The default is the history of an empty store, and of a store that a release without marks has written.
+/// The default is the history of an empty store, or of a store written by a release without high-water marks.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct History {
     /// Grows whenever the node rejoins with a stale store. A higher generation supersedes all lower ones.
@@ -35,7 +35,7 @@ pub struct History {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct RunMark {
     number: u32,
-    /// Random, so that two copies of a store cannot produce the same run.
+    /// A random ID, so that two copies of a store cannot produce the same incarnation.
     id: u64,
     ticks: u64,
 }
@@ -57,10 +57,10 @@ impl History {
 /// The newest known history of each node.
 pub type Histories = BTreeMap<NodeId, History>;
 
-/// How far a store is on its way back into the cluster.
+/// The stage of a store in rejoining the cluster.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Phase {
-    /// Nothing is known against the store.
+    /// The store is not rejoining, and is trusted unless a peer reports a newer history.
     #[default]
     Trusted,
     /// The node joins the cluster without any consensus state.
@@ -69,7 +69,7 @@ pub enum Phase {
     Rebuilding,
 }
 
-/// The result of comparing a store with what a majority knows about it.
+/// The result of comparing a store with the histories reported by a majority.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
     /// The node may use its store.
@@ -78,11 +78,11 @@ pub enum Verdict {
     Stale,
 }
 
-/// Two versions of this node's history cannot both be true.
+/// The error for two incompatible versions of the given node's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Conflict(pub NodeId);
 
-/// What one node stores about itself and the others.
+/// The histories that one node stores for itself and its peers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MarkTable {
     me: NodeId,
@@ -93,22 +93,22 @@ pub struct MarkTable {
 }
 
 impl MarkTable {
-    /// The table of a store that has none.
+    /// Creates the table for a store that has none yet.
     pub fn new(me: NodeId) -> MarkTable {
         MarkTable { me, phase: Phase::default(), own: History::default(), known: Histories::new() }
     }
 
-    /// The node that the store belongs to.
+    /// Returns the node that owns the store.
     pub fn node(&self) -> NodeId {
         self.me
     }
 
-    /// The phase of the store.
+    /// Returns the phase of the store.
     pub fn phase(&self) -> Phase {
         self.phase
     }
 
-    /// The histories to send to other nodes.
+    /// Returns the histories to send to other nodes.
     pub fn histories(&self) -> &Histories {
         &self.known
     }
@@ -118,20 +118,20 @@ impl MarkTable {
         self.phase != Phase::Joining && self.known.get(&self.me).is_some_and(|known| !self.own.contains(known))
     }
 
-    /// The number of this node's last run, with any store.
+    /// Returns the number of this node's last incarnation, on any store.
     pub fn last_run(&self) -> Option<u32> {
         Some(self.known.get(&self.me)?.runs.last()?.number)
     }
 
-    /// The newest known generation of this node's store.
+    /// Returns the newest known generation of this node's store.
     pub fn generation(&self) -> u64 {
         self.known.get(&self.me).map_or(0, |known| known.generation)
     }
 
-    /// Adds what a peer knows. `is_in_use` says that this node has already acted on its store.
+    /// Merges the histories reported by a peer. `is_in_use` is true if this node has already acted on its store.
     ///
     /// # Errors
-    /// A conflict, if a history has forked or if a store in use turns out to be stale. The table is then unchanged.
+    /// Returns a conflict if a history has forked or a store in use turns out to be stale. The table is then unchanged.
     pub fn merge(&mut self, theirs: &Histories, is_in_use: bool) -> Result<(), Conflict> {
         let mut newer = vec![];
         for (node, history) in theirs {
@@ -150,8 +150,8 @@ impl MarkTable {
         Ok(())
     }
 
-    /// Decides about the store, if enough `voters` have reported. `witnesses` are the other nodes that have reported
-    /// and whose own stores are not known to be stale.
+    /// Returns whether the store is current or stale, or `None` until a majority of `voters` has reported. `witnesses`
+    /// are the other nodes that have reported and whose own stores are not known to be stale.
     pub fn verdict(&self, voters: &BTreeSet<NodeId>, witnesses: &BTreeSet<NodeId>) -> Option<Verdict> {
         let is_stale = self.is_stale();
         let counts = |node: &&NodeId| if **node == self.me { !is_stale } else { witnesses.contains(node) };
@@ -164,15 +164,15 @@ impl MarkTable {
         self.phase = Phase::Joining;
     }
 
-    /// Records that the node has joined, at this index of the cluster's log. The index keeps generations apart even
-    /// if no running node remembers the previous one.
+    /// Records that the node joined at `index` of the cluster's log. The index makes the generation unique even if no
+    /// running node has a record of the previous one.
     pub fn joined(&mut self, index: u64) {
         self.phase = Phase::Rebuilding;
         self.own = History { generation: index.max(self.generation() + 1), runs: vec![] };
     }
 
-    /// Makes a joining store stale if the generation has grown beyond `stored`, the one that it knew at its start. It
-    /// is then a copy that was taken during a join which has long been completed.
+    /// Makes a joining store stale if the generation has advanced beyond `stored`, its value at startup. The store is
+    /// then a backup taken during a join that has since completed.
     pub fn abandon_join_if_superseded(&mut self, stored: u64) {
         if self.phase == Phase::Joining && self.generation() > stored {
             self.phase = Phase::Trusted;
@@ -184,7 +184,7 @@ impl MarkTable {
         self.phase = Phase::Trusted;
     }
 
-    /// Begins a run. Its number must be higher than [`MarkTable::last_run`].
+    /// Starts an incarnation. `number` must be greater than [`MarkTable::last_incarnation`].
     pub fn begin_run(&mut self, number: u32, id: u64) {
         let runs = &mut self.own.runs;
         runs.push(RunMark { number, id, ticks: 0 });
@@ -192,7 +192,7 @@ impl MarkTable {
         self.known.insert(self.me, self.own.clone());
     }
 
-    /// Advances the mark of the current run.
+    /// Advances the mark of the current incarnation.
     pub fn tick(&mut self) {
         if let Some(run) = self.own.runs.last_mut() {
             run.ticks += 1;

@@ -1,17 +1,17 @@
-//! What participants are called in messages to people.
+//! Participant names for user-facing messages.
 //!
-//! Invariant: names appear in texts only; nothing is decided by one.
+//! Invariant: names are only displayed. No decision depends on them.
 
 use atoll_model::ParticipantId;
 use std::fmt;
 use std::sync::Arc;
 
-/// Gives participants names. By default each is called by its number.
+/// A function that names participants. The default uses the participant's number.
 #[derive(Clone)]
 pub struct Names(Arc<dyn Fn(ParticipantId) -> String + Send + Sync>);
 
 impl Names {
-    /// Names by a function, such as `site "hongkong"`.
+    /// Creates the mapping from a function that returns names such as `site "hongkong"`.
     pub fn new(name: impl Fn(ParticipantId) -> String + Send + Sync + 'static) -> Self {
         Names(Arc::new(name))
     }

@@ -1,28 +1,29 @@
-//! Finding and finishing in-doubt transactions: after a crash of the coordinator, of a site, or of the network between.
+//! Finds and resolves in-doubt transactions after a failure of the coordinator, a site or the network.
 //!
-//! Each participant is asked in turns ("rounds") which branches of ours are prepared there; for each one found, the verdict is
+//! Each participant is polled in *rounds* for this cluster's prepared branches. Each branch gets a verdict:
 //!
 //! | coordinator | decision | verdict |
 //! |---|---|---|
-//! | this run of this node, still active | | left to its coordinator |
-//! | this run of this node, over | | abort: it would not be over before its commit was applied everywhere |
-//! | an earlier run of this node, or one of another node that is known to be dead | in the log | commit |
-//! | the same | in the ledger named by the branch | what the ledger says when asked |
-//! | the same | nowhere | abort (presumed abort) |
-//! | another node, or a later start of this node | | left alone |
+//! | this incarnation, transaction still active | | leave it to its coordinator |
+//! | this incarnation, transaction finished | | abort, because a commit finishes only after it is applied everywhere |
+//! | an earlier incarnation of this node, or a dead incarnation of another node | in the log | commit |
+//! | same | in the ledger named by the branch | query the ledger |
+//! | same | none | abort (presumed abort) |
+//! | another node, or a later incarnation of this node | | leave it |
 //!
-//! The last line covers coordinators that live and may still decide, and a data directory that was put back from an older copy. A
-//! coordinator is dead only if its log is complete: nothing can be added to it any more. For earlier runs of this node the
-//! lock on its data directory sees to that; for other nodes, whoever sends [`Input::Died`] has fenced them.
+//! The last row covers live coordinators, which may still decide, and a data directory that was restored from an older
+//! backup. A coordinator counts as dead only if its log can no longer grow. For earlier incarnations of this node, the
+//! lock on the data directory guarantees that. For other nodes, the sender of [`Input::Died`] must have fenced them.
 //!
-//! What was prepared is read from the sites again and again, and a verdict never changes, so every step can be repeated, by any node:
-//! there is no state here that a crash could lose. A site that is down is asked again, with growing pauses. Each is also looked at
-//! every [`Options::sweep`], because a prepare of a dead coordinator may be carried out late.
+//! Prepared branches are always read from the sites and a verdict never changes, so any node can repeat any step.
+//! Recovery has no state that a crash could lose. An unavailable site is retried with backoff. Every site is also
+//! polled every [`Options::sweep_interval`], because a dead coordinator's prepare may be executed late.
 //!
-//! A decision is forgotten once each participant that it names was seen without the branch, in a round that was *begun* after the
-//! decision was known: the answer to an older one may be older than the branch.
+//! A decision is deleted once each of its participants has been listed without the branch, in a round that *started*
+//! after the decision became known. The result of an older round may predate the branch.
 //!
-//! Invariant: no branch is aborted whose transaction has, or may still get, a decision; no name of another cluster is touched.
+//! Invariants: a branch is never aborted if its transaction has, or may still get, a commit decision. Branches of other
+//! clusters are never touched.
 
 use crate::decision::Decision;
 use crate::gid::{Gid, Incarnation, TransactionId};
@@ -32,126 +33,129 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-/// Branches finished at a time at one participant; the rest wait for the next round.
+/// Maximum number of branches resolved per round at one participant.
 const AT_ONCE: usize = 64;
 
-/// Whose transactions to look after, and how long to wait.
+/// The scope and timing of recovery.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The cluster whose transactions are ours.
+    /// The cluster whose transactions are recovered.
     pub cluster: ClusterId,
-    /// This run of this node.
+    /// The current incarnation of this node.
     pub me: Incarnation,
-    /// Runs of all nodes with lower numbers are over, and the log has what they decided: for whoever begins a term.
+    /// All incarnations with a lower number, of any node, are dead, and the log contains their decisions. Set by the
+    /// node that starts a term.
     pub since: u32,
-    /// For an answer.
+    /// Timeout for a response.
     pub timeout: Duration,
-    /// Between the rounds at a participant where all is well.
+    /// Interval between rounds at a healthy participant.
     pub sweep: Duration,
-    /// Between attempts at one where it is not.
+    /// Backoff between rounds at a failing participant.
     pub retry: Backoff,
 }
 
 impl Options {
-    /// The usual waits.
+    /// Creates options with the default timeouts.
     pub fn new(cluster: ClusterId, me: Incarnation) -> Self {
         let (timeout, sweep) = (Duration::from_secs(30), Duration::from_secs(60));
         Options { cluster, me, since: 0, timeout, sweep, retry: Backoff::default() }
     }
 }
 
-/// What recovery hears.
+/// An event for the recovery state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A participant to look after from now on.
+    /// Start monitoring a participant.
     Add(ParticipantId),
-    /// A participant is gone for good, and its branches with it.
+    /// A participant was removed permanently, together with its branches.
     Remove(ParticipantId),
-    /// A coordinator may have left something there.
+    /// A coordinator may have left a prepared branch at this participant.
     Sweep(ParticipantId),
-    /// The answer to [`Effect::List`].
+    /// The response to [`Effect::List`].
     Listed {
-        /// Who answers.
+        /// The participant that was listed.
         participant: ParticipantId,
-        /// Which question.
+        /// The round of the request.
         round: u64,
-        /// Branches that are prepared there and have names of ours.
+        /// The participant's prepared branches that have Atoll names.
         in_doubt: Vec<Gid>,
-        /// Decisions in its ledger, if it has one.
+        /// The decisions in the participant's ledger, if it has one.
         recorded: Vec<Decision>,
-        /// Which of these transactions are active in this process: looked up after the answer had come, so that a transaction
-        /// which is not among them is over.
+        /// The listed transactions that are active in this process. This set must be computed after the listing has
+        /// arrived, so that a transaction that is not in it has finished.
         active: BTreeSet<TransactionId>,
     },
-    /// It cannot be listed now.
+    /// The [`Effect::List`] request failed.
     ListFailed {
-        /// Who.
+        /// The participant that could not be listed.
         participant: ParticipantId,
-        /// Which question.
+        /// The round of the request.
         round: u64,
     },
-    /// The answer to [`Effect::Ask`].
+    /// The response to [`Effect::QueryLedger`].
     Told {
-        /// The branch for which the question was asked.
+        /// The branch that the query was for.
         gid: Gid,
-        /// The record, if there is one; if there is none, there never will be.
+        /// The decision record. `None` is final: the record can no longer be written.
         decision: Option<Decision>,
     },
-    /// The branch is finished as asked, durably, or no branch of the name was there.
+    /// The branch was durably committed or rolled back as requested, or did not exist.
     Finished(Gid),
-    /// The question or the order for this branch failed, or was lost.
+    /// The ledger query, commit or rollback for this branch failed or got no response.
     Failed(Gid),
-    /// This run of a node is gone, and may still record decisions: until [`Input::Died`], no participant is settled.
+    /// This incarnation is unreachable but may still record decisions. No participant counts as resolved until
+    /// [`Input::Died`].
     Lost(Incarnation),
-    /// A node has died and can record no more decisions under these epochs; this was its log.
+    /// A node is dead and its incarnations can record no more decisions.
     Died {
         /// The node.
         node: NodeId,
-        /// The last of its epochs that is dead.
+        /// The node's last dead incarnation.
         through: u32,
-        /// Everything that its log held.
+        /// All decisions in the node's log.
         log: Vec<Decision>,
     },
     /// Time has passed.
     Tick,
 }
 
-/// What recovery wants done.
+/// An action that the driver must execute.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// List what is prepared (and recorded) at a participant.
+    /// List a participant's prepared branches and ledger records.
     List {
-        /// Where.
+        /// The participant to list.
         participant: ParticipantId,
-        /// To be repeated in the answer.
+        /// The round number, which the response must include.
         round: u64,
     },
-    /// Ask the ledger named by the branch for the decision. The answer must be final, as for [`crate::commit::Effect::AskLog`].
+    /// Query the ledger named by the branch for the decision. The result must be final, as for
+    /// [`crate::commit::Effect::AskLog`].
     Ask(Gid),
     /// Commit the prepared branch.
     Commit(Gid),
     /// Roll the prepared branch back.
     Abort(Gid),
-    /// The participant is as the dead coordinators' decisions say: it may be read.
+    /// Report that the decisions of all dead coordinators are applied at the participant, so it may be read.
     Settled(ParticipantId),
-    /// Delete the record.
+    /// Delete the decision record.
     Forget(Decision),
 }
 
-/// What is to become of a branch.
+/// The action to take for a prepared branch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It was decided.
+    /// The transaction has a commit decision.
     Commit,
-    /// It cannot be decided any more.
+    /// The transaction has no commit decision and can no longer get one.
     Abort,
-    /// A ledger knows.
+    /// The decision must be read from a ledger.
     Ask,
-    /// Its coordinator lives.
+    /// The coordinator is alive and responsible for the branch.
     Leave,
 }
 
-/// Recovery of all participants, by one node.
+/// One node's recovery state for all participants.
 #[derive(Debug)]
 pub struct Recovery {
     options: Options,
@@ -164,22 +168,22 @@ pub struct Recovery {
 #[derive(Debug)]
 struct Decided {
     decision: Decision,
-    /// Participants that may still have the branch, and the first round that can tell.
+    /// The participants that may still have the branch, each with the first round whose listing is conclusive.
     left: BTreeMap<ParticipantId, u64>,
 }
 
 #[derive(Debug)]
 struct Site {
-    /// The last one begun.
+    /// The most recently started round.
     round: u64,
     state: State,
     failures: u32,
     settled: bool,
-    /// Somebody has died since this round began: it says nothing about what that one has left.
+    /// True if a coordinator died after this round started, so the round may miss its branches.
     outdated: bool,
-    /// Begin another round at once.
+    /// True if another round must start immediately after this one.
     again: bool,
-    /// What the last round found.
+    /// The branches found by the last round.
     seen: Vec<(Gid, Verdict)>,
 }
 
@@ -190,18 +194,18 @@ enum State {
     Finishing { by: Time, left: BTreeSet<Gid>, end: End },
 }
 
-/// How a round ended.
+/// The outcome of a round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
-    /// Nothing is left to do there.
+    /// All branches were handled.
     Complete,
-    /// There was more than is done at once.
+    /// More branches remain than one round handles.
     Partial,
     Failed,
 }
 
 impl Recovery {
-    /// Begins, with everything that this node's log holds from its earlier runs: before the log is read there is no recovery.
+    /// Starts recovery. `log` must contain all decisions in this node's log from its earlier incarnations.
     pub fn begin(
         now: Time,
         options: Options,
@@ -224,7 +228,7 @@ impl Recovery {
         (recovery, out)
     }
 
-    /// Takes an input.
+    /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         match input {
@@ -279,27 +283,29 @@ impl Recovery {
         out
     }
 
-    /// When [`Input::Tick`] is due, at the latest.
+    /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
         self.sites.values().map(Site::wake_at).min()
     }
 
-    /// What the last round found at each participant, for the view of in-doubt transactions.
+    /// Returns the branches that the last round found at each participant, for the view of in-doubt transactions.
     pub fn in_doubt(&self) -> impl Iterator<Item = (Gid, Verdict)> {
         self.sites.values().flat_map(|site| site.seen.iter().copied())
     }
 
-    /// Decisions that are not yet known to be carried out everywhere.
+    /// Returns the decisions that are not yet known to be applied everywhere.
     pub fn decisions(&self) -> impl Iterator<Item = &Decision> {
         self.decided.values().map(|decided| &decided.decision)
     }
 
-    /// Whether a participant has been brought to where the dead coordinators' decisions say. One that was never added has nothing of theirs.
+    /// Returns true if the decisions of all dead coordinators are applied at the participant. A participant that was
+    /// never added has no such branches.
     pub fn is_settled(&self, participant: ParticipantId) -> bool {
         self.sites.get(&participant).is_none_or(|site| site.settled)
     }
 
-    /// What is to become of a branch of the cluster's, of whose coordinator's transactions these are active.
+    /// Returns the verdict for a branch of this cluster. `active` returns true for transactions that are active in this
+    /// process.
     pub fn verdict(&self, gid: &Gid, active: impl Fn(TransactionId) -> bool) -> Verdict {
         let transaction = gid.transaction;
         if !self.is_over(transaction, active) {
@@ -313,7 +319,8 @@ impl Recovery {
         }
     }
 
-    /// Whether its coordinator has finished or died, so that there is a decision now, or never.
+    /// Returns true if the transaction's coordinator has finished or died, so that the decision either exists or never
+    /// will.
     fn is_over(&self, transaction: TransactionId, active: impl Fn(TransactionId) -> bool) -> bool {
         let Incarnation { node, run } = transaction.coordinator;
         let me = self.options.me;
@@ -326,7 +333,7 @@ impl Recovery {
         }
     }
 
-    /// Takes a decision over, to see it carried out and forgotten.
+    /// Takes over a decision, in order to apply it and then delete it.
     fn adopt(&mut self, now: Time, decision: Decision, out: &mut Vec<Effect>) {
         if self.decided.contains_key(&decision.transaction) {
             return;
@@ -346,7 +353,8 @@ impl Recovery {
         }
     }
 
-    /// These branches are known not to be prepared any more.
+    /// Records that the branches matching `is_resolved` are no longer prepared, and deletes the decisions that have no
+    /// branches left.
     fn without(&mut self, gone: &dyn Fn(&Gid) -> bool, out: &mut Vec<Effect>) {
         self.decided.retain(|id, decided| {
             decided.left.retain(|p, _| !gone(&id.branch(*p, decided.decision.ledger)));
@@ -444,7 +452,7 @@ impl Recovery {
         }
     }
 
-    /// Ends a round.
+    /// Ends a round and schedules the next one.
     fn rest(&mut self, now: Time, p: ParticipantId, end: End, out: &mut Vec<Effect>) {
         let Options { sweep, retry, .. } = self.options;
         let Some(site) = self.sites.get_mut(&p) else { return };
@@ -487,7 +495,7 @@ impl Site {
         Site { round: 0, state, failures: 0, settled: false, outdated: false, again: false, seen: vec![] }
     }
 
-    /// Begins the next round then, or as soon as this one is over; a site that failed keeps its pause.
+    /// Moves the next round forward to `at`, or to the end of the current round. A failing site retains its backoff.
     fn hurry(&mut self, at: Time) {
         match &mut self.state {
             State::Resting { until } if self.failures == 0 => *until = at.min(*until),
@@ -557,7 +565,7 @@ mod tests {
             assert!(!recovery.is_settled(p));
             for order in orders {
                 let Effect::Abort(gid) = order else { panic!("{order}") };
-                assert!(prepared.remove(&gid), "{gid} twice");
+                assert!(prepared.remove(&gid), "{gid} was aborted twice");
                 recovery.step(now, Input::Finished(gid));
             }
         }

@@ -1,26 +1,25 @@
-//! Reads over several sites that never see half of a commit, although each site takes its snapshot by itself.
+//! Ensures that a read across several sites never sees part of a commit, although each site takes its own snapshot.
 //!
-//! A commit over several participants becomes visible at one after the other, between the moment in which its second phase is admitted
-//! and the moment in which each participant has acknowledged: its *window*. Snapshots that are all taken while no window
-//! is open see, of each commit, everything or nothing: everything if the window closed before, because what is acknowledged is
-//! visible, nothing if it opened later. Only commits that have two or more participants in common with the read count.
+//! A commit becomes visible at its participants one by one. Its *window* lasts from the admission of its second phase
+//! until every participant has acknowledged. Snapshots that are all taken while no window is open see all or none of
+//! each commit: all if its window closed earlier, because an acknowledged commit is visible, and none if it opens
+//! later. Only commits that share two or more participants with the read matter.
 //!
-//! * *Optimistic*: wait until the windows that are open have closed, take the snapshots, and look whether one was opened meanwhile. If so,
-//!   the snapshots may be torn: take them again. (The count of commits in flight before and after, except that the
-//!   commits are known by name, so that those at other sites do not disturb.)
-//! * *The gate*: after [`Options::attempts`] such failures the reader holds new windows up, waits for those that are open, takes its
-//!   snapshots, and lets the commits go. Readers at the gate do not disturb each other. Turns are taken in order, so
-//!   that neither side starves, and nobody holds commits up for longer than [`Options::gate`].
+//! * *Optimistic mode*: the reader waits for the open windows to close, takes its snapshots, and checks whether a
+//!   window opened in the meantime. If so, the snapshots may be torn and it retries. This resembles comparing counts of
+//!   in-flight commits before and after, but commits are tracked individually, so those at other sites cause no retry.
+//! * *Barrier mode*: after [`Options::attempts`] failed attempts, the reader blocks new windows, waits for the open
+//!   ones, takes its snapshots and unblocks the commits. Such readers do not block each other. Readers and commits are
+//!   served in arrival order, so neither starves. A reader blocks commits for at most [`Options::barrier_timeout`].
 //!
-//! A commit that was acknowledged to its client before all sites had applied it ([`Input::Overdue`]) is waited for even by a read of one
-//! site; and so is a participant where the decisions of a coordinator that died have yet to be carried out ([`Input::Settled`]).
-//! When they cannot be finished, the read fails: it never reads around them.
+//! Even a single-site read waits for a commit that was acknowledged to its client before all sites applied it
+//! ([`Input::Overdue`]). It also waits for a participant at which the decisions of a dead coordinator are not applied
+//! yet ([`Input::Resolved`]). If these do not complete in time, the read fails instead of missing them.
 //!
-//! Invariant: between [`Effect::Open`] and [`Effect::Use`] of a reader, no window was open at two of its participants.
+//! Invariant: between a reader's [`Effect::Open`] and [`Effect::Use`], no window was open at two of its participants.
 //!
-//! What this does not give: two commits, each at one site, may be seen in another order than they were made in, because
-//! the snapshots are not of one moment. And it knows only the commits that pass through it: those of one coordinator,
-//! not of writers that go around it.
+//! Limitations: two single-site commits may be observed out of order, because the snapshots are not taken at the same
+//! instant. Only the commits of one coordinator are tracked, not those of writers that bypass it.
 
 use crate::gid::TransactionId;
 use crate::names::Names;
@@ -30,16 +29,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-/// How hard a reader tries.
+/// Retry limits and timeouts for readers.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Optimistic attempts before the gate.
+    /// The number of optimistic attempts before the reader blocks commits.
     pub attempts: u32,
-    /// Longest time for which one reader holds commits up.
+    /// The maximum time for which one reader blocks commits.
     pub gate: Duration,
-    /// Longest time from the first attempt to the last.
+    /// The timeout for all attempts together.
     pub timeout: Duration,
-    /// For what readers are told.
+    /// Participant names for error messages.
     pub names: Names,
 }
 
@@ -49,63 +48,63 @@ impl Default for Options {
     }
 }
 
-/// One read that wants snapshots of several sites. Never used twice.
+/// The unique ID of a read that needs snapshots of several sites.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReaderId(pub u64);
 
-/// What happens to commits and readers.
+/// An event from a commit or a reader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Input {
-    /// A commit asks to begin its second phase ([`crate::commit::Effect::Enter`]).
+    /// A commit requests to start its second phase ([`crate::commit::Effect::Enter`]).
     Enter(TransactionId, Vec<ParticipantId>),
-    /// A participant shows it to every snapshot taken from now on.
+    /// The commit is now visible to every new snapshot at this participant.
     Applied(TransactionId, ParticipantId),
-    /// Its second phase will not take place.
+    /// The commit's second phase will not run.
     Withdraw(TransactionId),
-    /// Its client has been told that it is committed, before it was applied everywhere.
+    /// The commit was acknowledged to its client before it was applied everywhere.
     Overdue(TransactionId),
-    /// A coordinator is gone that may have left something half done there.
+    /// A failed coordinator may have left a partially applied commit at this participant.
     Unsettled(ParticipantId),
-    /// Recovery has carried out there what dead coordinators decided.
+    /// Recovery has applied the decisions of all dead coordinators at this participant.
     Settled(ParticipantId),
-    /// A reader wants snapshots of these participants.
+    /// A reader requests snapshots of these participants.
     Read(ReaderId, Vec<ParticipantId>),
-    /// All its snapshots are taken.
+    /// The reader has taken all its snapshots.
     Opened(ReaderId),
-    /// It wants them no more: cancelled, or a site failed.
+    /// The reader gave up, because it was cancelled or a site failed.
     Leave(ReaderId),
     /// Time has passed.
     Tick,
 }
 
-/// What follows from it.
+/// An action that the driver must execute.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// The commit may begin its second phase.
+    /// Let the commit start its second phase.
     Admit(TransactionId),
-    /// Take the snapshots, in place of those of an earlier attempt.
+    /// Take the snapshots, replacing those of any earlier attempt.
     Open {
-        /// Who.
+        /// The reader.
         reader: ReaderId,
-        /// Counts from 1.
+        /// The attempt number, starting at 1.
         attempt: u32,
-        /// Commits are held up meanwhile.
+        /// True if commits are blocked during this attempt.
         gated: bool,
     },
-    /// The snapshots are not torn.
+    /// The snapshots are consistent and may be used.
     Use(ReaderId),
-    /// There are none to be had.
+    /// The reader cannot get consistent snapshots.
     Fail(ReaderId, Error),
 }
 
-/// All commits and readers of one coordinator.
+/// The state machine that orders the commits and multi-site reads of one coordinator.
 #[derive(Debug)]
 pub struct Snapshots {
     options: Options,
     unsettled: BTreeSet<ParticipantId>,
     commits: BTreeMap<TransactionId, Window>,
     readers: BTreeMap<ReaderId, Reader>,
-    /// Commits that wait for a gate, and readers at the gate, in the order in which they came.
+    /// Ticket counter that puts waiting commits and blocking readers in arrival order.
     turns: u64,
 }
 
@@ -113,7 +112,7 @@ pub struct Snapshots {
 struct Window {
     participants: BTreeSet<ParticipantId>,
     unapplied: BTreeSet<ParticipantId>,
-    /// Not admitted yet: its turn.
+    /// The commit's ticket, until it is admitted.
     waits: Option<u64>,
     overdue: bool,
 }
@@ -123,27 +122,27 @@ struct Reader {
     participants: BTreeSet<ParticipantId>,
     attempt: u32,
     state: State,
-    /// At the gate: its turn.
+    /// The reader's ticket, once it blocks commits.
     gate: Option<u64>,
     fails_at: Time,
 }
 
 #[derive(Debug)]
 enum State {
-    /// For these to close; then it is tried.
+    /// Waiting for these windows to close before the next attempt.
     Waiting { windows: BTreeSet<TransactionId> },
-    /// Snapshots are being taken; torn if a window was opened meanwhile.
+    /// Taking snapshots. They are torn if a window opens in the meantime.
     Opening { torn: bool },
 }
 
 impl Snapshots {
-    /// Begins, at participants that recovery has yet to look at.
+    /// Creates the state machine. `unresolved` lists the participants that recovery has not checked yet.
     pub fn new(options: Options, unsettled: impl IntoIterator<Item = ParticipantId>) -> Self {
         let unsettled = unsettled.into_iter().collect();
         Snapshots { options, unsettled, commits: BTreeMap::new(), readers: BTreeMap::new(), turns: 0 }
     }
 
-    /// Takes an input.
+    /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         match input {
@@ -167,7 +166,7 @@ impl Snapshots {
             Input::Overdue(id) => {
                 if let Some(window) = self.commits.get_mut(&id) {
                     window.overdue = true;
-                    // It has been at the gate all this time, and from now on nobody may miss it.
+                    // The commit was blocked until its deadline. Admit it now, because no later read may miss it.
                     if window.waits.is_some() {
                         self.admit(id, &mut out);
                     }
@@ -201,12 +200,12 @@ impl Snapshots {
         out
     }
 
-    /// When [`Input::Tick`] is due, at the latest.
+    /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
         self.readers.values().map(|reader| reader.fails_at).min()
     }
 
-    /// Whether a read of this one participant can begin without further ado.
+    /// Returns true if a read of only this participant can start without waiting.
     pub fn is_clear(&self, participant: ParticipantId) -> bool {
         !self.unsettled.contains(&participant)
             && !self.commits.values().any(|window| window.overdue && window.unapplied.contains(&participant))
@@ -217,7 +216,7 @@ impl Snapshots {
         self.turns
     }
 
-    /// Windows that must close before these participants can be read.
+    /// Returns the windows that must close before these participants can be read.
     fn windows(&self, participants: &BTreeSet<ParticipantId>) -> BTreeSet<TransactionId> {
         let disturbing = self.commits.iter().filter(|(_, window)| window.disturbs(participants));
         disturbing.map(|(id, _)| *id).collect()
@@ -234,7 +233,8 @@ impl Snapshots {
         self.missed(now, id, windows);
     }
 
-    /// An attempt has failed: wait for these windows and try again, or go to the gate.
+    /// Handles a failed attempt: waits for `windows` before retrying, and starts blocking commits after too many
+    /// attempts.
     fn missed(&mut self, now: Time, id: ReaderId, windows: BTreeSet<TransactionId>) {
         let turn = self.turn();
         let Options { attempts, gate, .. } = self.options;
@@ -254,22 +254,22 @@ impl Snapshots {
         }
     }
 
-    /// Why it has waited for too long.
+    /// Builds the error for a reader that timed out.
     fn reason(&self, reader: &Reader) -> Error {
         let message = if let State::Opening { .. } = reader.state {
-            "the sites' snapshots could not be opened in time".to_string()
+            "timed out opening snapshots at the sites".to_string()
         } else if let Some(p) = reader.participants.intersection(&self.unsettled).next() {
-            format!("{} has transactions in doubt that could not be finished yet", self.options.names.of(*p))
+            format!("{} has in-doubt transactions that are not resolved yet", self.options.names.of(*p))
         } else if let Some(id) = self.windows(&reader.participants).first() {
-            format!("transaction {id} is being committed and could not be applied everywhere yet")
+            format!("timed out waiting for transaction {id} to commit at all sites")
         } else {
-            "commits were under way all the time".to_string()
+            "could not take a consistent snapshot due to concurrent commits".to_string()
         };
         Error::new(ErrorKind::SiteUnavailable, message)
             .hint("Read one site at a time, or SET atoll.read_consistency = 'site'.")
     }
 
-    /// Lets everybody go on who can.
+    /// Admits all commits and starts all read attempts that are no longer blocked.
     fn proceed(&mut self, now: Time, out: &mut Vec<Effect>) {
         loop {
             let commits: Vec<TransactionId> =
@@ -304,7 +304,7 @@ impl Snapshots {
         out.push(Effect::Admit(id));
     }
 
-    /// Whether what the reader waits for is over.
+    /// Returns true if the reader is waiting and can start its next attempt.
     fn is_over(&self, reader: &Reader) -> bool {
         let State::Waiting { windows } = &reader.state else { return false };
         let closed = |id: &TransactionId| self.commits.get(id).is_none_or(|w| !w.disturbs(&reader.participants));
@@ -313,7 +313,7 @@ impl Snapshots {
             && (reader.gate.is_none() || self.is_quiet(reader))
     }
 
-    /// At the gate: no window is open, and no commit waits that came earlier.
+    /// Returns true if no window is open and no earlier commit is waiting, for a reader that blocks commits.
     fn is_quiet(&self, reader: &Reader) -> bool {
         let before = |turn: u64| reader.gate.is_some_and(|gate| turn < gate);
         let earlier = |w: &Window| w.waits.is_some_and(before) && w.overlaps(&reader.participants);
@@ -329,19 +329,20 @@ impl Snapshots {
             reader.state = State::Opening { torn: false };
             out.push(Effect::Open { reader: id, attempt: reader.attempt, gated: reader.gate.is_some() });
         } else {
-            // Those it waited for have closed, but others have opened since.
+            // The windows that the reader waited for have closed, but others have opened since.
             self.missed(now, id, windows);
         }
     }
 }
 
 impl Window {
-    /// Whether a read of these participants could see part of the commit.
+    /// Returns true if a read of these participants could see only part of the commit.
     fn overlaps(&self, participants: &BTreeSet<ParticipantId>) -> bool {
         self.participants.intersection(participants).nth(1).is_some()
     }
 
-    /// Whether a read that begins now could, or would miss what its client knows to be committed.
+    /// Returns true if a read that starts now could see part of the commit, or miss it although it was acknowledged to
+    /// its client.
     fn disturbs(&self, participants: &BTreeSet<ParticipantId>) -> bool {
         self.waits.is_none()
             && !self.unapplied.is_disjoint(participants)

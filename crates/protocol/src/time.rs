@@ -1,20 +1,20 @@
-//! Time as the state machines see it: an input.
+//! The time that drivers pass to the state machines, and retry backoff.
 
 use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
-/// A moment, in milliseconds since one that the driver chose. It never goes back.
+/// A monotonic time, in milliseconds since an origin chosen by the driver.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Time(pub u64);
 
 impl Time {
-    /// The moment so long ago; the first one, if there was none.
+    /// Subtracts a duration, saturating at the origin.
     pub fn before(self, duration: Duration) -> Time {
         Time(self.0.saturating_sub(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
     }
 
-    /// How long ago an earlier moment was; nothing, for a later one.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Time) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -34,17 +34,17 @@ impl fmt::Display for Time {
     }
 }
 
-/// How long to wait before trying again: twice as long after each failure, up to a bound.
+/// Exponential backoff: the delay doubles after each failure, up to a limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Backoff {
-    /// After the first failure.
+    /// The delay after the first failure.
     pub first: Duration,
-    /// At most.
+    /// The maximum delay.
     pub most: Duration,
 }
 
 impl Backoff {
-    /// The pause after so many failures in a row.
+    /// Returns the delay after the given number of consecutive failures.
     pub fn after(&self, failures: u32) -> Duration {
         let doubled = 1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
         self.first.saturating_mul(doubled).min(self.most)

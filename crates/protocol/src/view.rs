@@ -1,22 +1,23 @@
-//! The membership view of a term (Birman, Joseph, 1987): who runs transactions in it, and that each of them knows all others.
+//! The membership view of a term (Birman, Joseph, 1987): the set of nodes that run transactions in it.
 //!
-//! One node keeps the view. Whoever wants in begins when everybody inside knows of it. Whoever is not heard any more is taken for lost when its lease must be
-//! over: then it is fenced, then everybody hears that it is out, and takes nothing more from it; and only then is free what it has held.
+//! One node manages the view. A joining node may start once all current members have acknowledged a view that includes
+//! it. A silent node is considered lost once its lease must have expired. It is then fenced, and all members are
+//! notified so that they stop accepting its messages. Only after that are its resources released.
 //!
-//! Invariants: while a node acts, all that act know of it, so that each can be asked what it has under way. Nothing that a lost node held is given to
-//! others before nobody takes anything from it any more.
+//! Invariants: every active node is known to all other active nodes, so that each can be queried for its work in
+//! progress. A lost node's resources are not reassigned until no member accepts its messages.
 
 use crate::gid::Incarnation;
 use crate::time::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Waits.
+/// Lease timing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// For how long a node may act after it has sent a sign that was answered.
+    /// The time for which a node may act after sending a heartbeat that was acknowledged.
     pub lease: Duration,
-    /// How much longer it is waited, as clocks do not all go at the same rate.
+    /// Extra time that the manager waits, to allow for differing clock rates.
     pub margin: Duration,
 }
 
@@ -26,44 +27,45 @@ impl Default for Options {
     }
 }
 
-/// What the view manager hears. Each run of a node has a number of its own, greater than those of earlier runs.
+/// An event for the view manager. Each incarnation of a node has a greater number than the earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Input {
-    /// A node wants in. Earlier runs of it are known to be over.
+    /// A node requests to join. Its earlier incarnations are known to have stopped.
     Enter(Incarnation),
-    /// A sign of life, which is being answered.
+    /// A heartbeat was received and is being acknowledged.
     Heard(Incarnation),
-    /// It has taken note of this version of the view.
+    /// The node acknowledged this version of the view.
     Knows(Incarnation, u64),
-    /// It has ended everything, and goes.
+    /// The node finished all its work and leaves.
     Left(Incarnation),
-    /// What [`Effect::Fence`] wanted is done.
+    /// The [`Effect::Fence`] of this node is complete.
     Fenced(Incarnation),
     /// Time has passed.
     Tick,
 }
 
-/// What follows from it.
+/// An action that the driver must execute.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Tell everybody in the [view](ViewManager::view) what it is now.
+    /// Send the current [view](ViewManager::view) to all its members.
     Tell,
-    /// It may begin: tell it the view. Until it has taken note, nobody else comes or goes: it may still take something from those who have gone.
+    /// Send the view to the node, which may then start. No other node joins or is removed until it acknowledges,
+    /// because it may still accept messages from departed nodes.
     Admit(Incarnation),
-    /// See to it, durably, that nothing is decided in its name any more.
+    /// Durably ensure that no more decisions are recorded on behalf of the node.
     Fence(Incarnation),
-    /// It is out, and everybody knows: finish what it has left.
+    /// Clean up after the node. All members have acknowledged its removal.
     Over(Incarnation),
 }
 
-/// The view manager.
+/// The state machine that manages the view.
 #[derive(Debug)]
 pub struct ViewManager {
     options: Options,
-    /// Who keeps it.
+    /// The node that manages the view.
     me: Incarnation,
     version: u64,
-    /// The version that the keeper's own reads go by.
+    /// The version that the managing node's own reads use.
     known: u64,
     nodes: BTreeMap<Incarnation, Node>,
 }
@@ -75,7 +77,7 @@ struct Node {
     knows: u64,
 }
 
-/// How far a node is, with the first version of the view that says so.
+/// A node's membership state, with the first view version that reflects it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Enters(u64),
@@ -85,18 +87,18 @@ enum State {
 }
 
 impl ViewManager {
-    /// Begins, with the node that keeps the view.
+    /// Creates a view that contains only the managing node.
     pub fn new(options: Options, me: Incarnation) -> ViewManager {
         ViewManager { options, me, version: 1, known: 1, nodes: BTreeMap::new() }
     }
 
-    /// Who is inside or about to be, the keeper first, and the version of this list.
+    /// Returns the view's version and its current and joining members, starting with the managing node.
     pub fn view(&self) -> (u64, Vec<Incarnation>) {
         let others = self.nodes.iter().filter(|(_, node)| matches!(node.state, State::Enters(_) | State::Inside));
         (self.version, std::iter::once(self.me).chain(others.map(|(who, _)| *who)).collect())
     }
 
-    /// Takes an input.
+    /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         match input {
@@ -140,13 +142,13 @@ impl ViewManager {
         out
     }
 
-    /// When [`Input::Tick`] is due, at the latest.
+    /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
         let counts = |node: &&Node| matches!(node.state, State::Enters(_) | State::Inside);
         self.nodes.values().filter(counts).map(|node| node.lost_at(self.options)).min()
     }
 
-    /// Whether a node is in the view.
+    /// Returns true if the node is in the view.
     pub fn includes(&self, who: Incarnation) -> bool {
         let includes = |node: &Node| matches!(node.state, State::Enters(_) | State::Inside);
         who == self.me || self.nodes.get(&who).is_some_and(includes)
@@ -161,13 +163,14 @@ impl ViewManager {
         }
     }
 
-    /// Lets everybody in or out of whom all inside know by now.
+    /// Completes each join and removal that all members have acknowledged.
     fn proceed(&mut self, out: &mut Vec<Effect>) {
         loop {
-            // Who is lost does not act any more.
+            // Lost nodes no longer act, so their acknowledgements are not needed.
             let inside = |node: &&Node| node.state == State::Inside;
             let known = self.nodes.values().filter(inside).map(|node| node.knows).fold(self.known, u64::min);
-            // The runs of a node come and go in their order: what a later one has left is finished when no earlier one can decide any more.
+            // Process a node's incarnations in order. A later one is cleaned up only when no earlier one can still
+            // record decisions.
             let is_next = |who: &Incarnation| !self.nodes.keys().any(|other| other.node == who.node && other < who);
             let ready = self.nodes.iter().find(|(who, node)| match node.state {
                 State::Enters(since) | State::Out(since) => since <= known && is_next(who),
@@ -213,9 +216,9 @@ mod tests {
 
     fn with_both(now: Time) -> ViewManager {
         let mut view = ViewManager::new(Options::default(), A);
-        assert_eq!(view.step(now, Input::Enter(B)), [Effect::Tell], "nobody else is inside, but A reads too");
+        assert_eq!(view.step(now, Input::Enter(B)), [Effect::Tell], "the managing node A must acknowledge too");
         assert_eq!(view.step(now, Input::Knows(A, 2)), [Effect::Admit(B)]);
-        assert_eq!(view.step(now, Input::Enter(C)), [Effect::Tell], "B has to know first");
+        assert_eq!(view.step(now, Input::Enter(C)), [Effect::Tell], "B must acknowledge first");
         assert_eq!(view.step(now, Input::Knows(A, 3)), []);
         assert_eq!(view.step(now, Input::Knows(B, 2)), []);
         assert_eq!(view.step(now, Input::Knows(B, 3)), [Effect::Admit(C)]);
@@ -257,7 +260,7 @@ mod tests {
         assert_eq!(view.step(Time(30), Input::Left(B)), [Effect::Fence(B)]);
         assert_eq!(view.step(Time(40), Input::Knows(A, 5)), [Effect::Over(C), Effect::Admit(again)]);
         assert_eq!(view.step(Time(50), Input::Fenced(B)), [Effect::Tell]);
-        assert_eq!(view.step(Time(60), Input::Knows(A, 6)), [], "it may still take something from B");
+        assert_eq!(view.step(Time(60), Input::Knows(A, 6)), [], "the new node may still accept messages from B");
         assert_eq!(view.step(Time(70), Input::Knows(again, 6)), [Effect::Over(B)]);
     }
 

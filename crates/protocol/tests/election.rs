@@ -1,10 +1,10 @@
-//! Holders under clocks that differ as much as they may, sleep, crashes, restarts, hand-overs, a register that proposals reach late, twice
-//! or never, and nodes that apply it late.
+//! Simulation tests for the lease holder protocol, with maximum clock drift, pauses, crashes, restarts and handovers.
+//! Proposals reach the register late, twice or never, and nodes apply them late.
 //!
-//! In every run, at every step: in true time no two leases overlap, each epoch has one holder, and nothing is changed in an
-//! epoch's name after something was in a newer one's. At the end, when all is well again, there is one holder.
+//! Checked at every step: leases never overlap in real time, each epoch has one holder, and no resource is changed in
+//! an epoch after it was changed in a newer one. After the faults stop, there must be exactly one holder.
 //!
-//! [`explore`] says how to repeat a run.
+//! See [`explore`] for how to replay a run.
 
 mod holders;
 
@@ -32,13 +32,13 @@ fn faults(rng: &mut Rng, skew: u64) -> Faults {
 
 #[test]
 fn everything_goes_wrong() -> Result<(), String> {
-    let test = "everything_goes_wrong";
+    let test = "survives_all_faults";
     let campaign = Campaign { package: "atoll-protocol", target: "--test election", test, regressions: "", seconds: 3 };
     let run = |Run { seed, trace }: Run| {
         let mut rng = Rng::new(seed ^ 0x5eed);
-        // Where clocks may be very wrong, so that the wait is long, a wait that is too short shows.
+        // A large skew makes the required wait long, which exposes a wait that is too short.
         let skew =
-            if rng.chance(500) { Skew::new(200_000).expect("a fifth is taken") } else { Options::default().skew };
+            if rng.chance(500) { Skew::new(200_000).expect("a skew of 20% is valid") } else { Options::default().skew };
         let options = Options { skew, ..Options::default() };
         let mut world =
             Holders::new(seed, faults(&mut rng, skew.millionths().into()), options, trace == Trace::Printed);
@@ -48,12 +48,15 @@ fn everything_goes_wrong() -> Result<(), String> {
     let Explored { total, runs, .. } = explore(campaign, |_: &Counts| true, run)?;
     let happened = [total.epochs, total.renewals, total.begun, total.handed_over, total.done, total.fenced];
     let enough = runs / 2;
-    // A few runs may all have drawn good weather.
-    assert!(runs < 10 || happened.iter().all(|count| *count >= enough), "hardly anything in {runs} runs: {total:?}");
+    // A small number of runs may happen to contain few faults.
+    assert!(
+        runs < 10 || happened.iter().all(|count| *count >= enough),
+        "too little activity in {runs} runs: {total:?}"
+    );
     Ok(())
 }
 
-/// Whether some run of these finds something wrong: the checks are worth nothing if they cannot fail.
+/// Returns true if some run violates an invariant. Used to verify that the checks can fail.
 fn is_found_out(options: Options, change: impl Fn(Faults) -> Faults) -> bool {
     (0..400).any(|seed| {
         let faults = change(faults(&mut Rng::new(seed ^ 0x5eed), u64::from(Options::default().skew.millionths())));

@@ -1,18 +1,24 @@
-//! Random runs of coordinator, participants, recovery and reads, with loss, repetition and crashes at every step.
+//! Randomized simulation of the coordinator, participants, recovery and reads, with message loss, duplication and
+//! crashes at any step.
 //!
-//! In every run, at every step: no transaction is committed at one participant and rolled back at another; none is committed before its
-//! decision is recorded; an answer to a client is true; foreign prepared transactions are untouched; no read sees part of a commit, or misses
-//! what its client knew to be committed. At the end, when all is well again: nothing is in doubt, no record is left, what was
-//! acknowledged is there, and a new transaction and a new read succeed.
+//! Checked at every step:
+//! - No transaction is committed at one participant and rolled back at another.
+//! - No transaction is committed before its decision is recorded.
+//! - Every response to a client is correct.
+//! - Foreign prepared transactions are untouched.
+//! - No read sees part of a commit, or misses a commit that was acknowledged to its client.
 //!
-//! [`explore`] says how to repeat a run.
+//! After the faults stop, no transaction may be in doubt, no decision record may remain, all acknowledged writes must
+//! be present, and a new transaction and a new read must succeed.
+//!
+//! See [`explore`] for how to replay a run.
 
 mod world;
 
 use atoll_sim::{Campaign, Explored, Rng, Run, Trace, explore};
 use world::{Counts, Faults, World};
 
-/// Runs seeds, each with the faults that it draws, until time is up.
+/// Runs one simulation per seed, with faults generated from the seed, until the time budget is used.
 fn run(test: &str, faults: impl Fn(&mut Rng) -> Faults) -> Result<Explored<Counts>, String> {
     let campaign =
         Campaign { package: "atoll-protocol", target: "--test exploration", test, regressions: "", seconds: 3 };
@@ -29,7 +35,7 @@ fn run(test: &str, faults: impl Fn(&mut Rng) -> Faults) -> Result<Explored<Count
 
 #[test]
 fn everything_goes_wrong() -> Result<(), String> {
-    let explored = run("everything_goes_wrong", |rng| Faults {
+    let explored = run("survives_all_faults", |rng| Faults {
         loss: rng.below(150),
         copies: rng.below(100),
         refusals: rng.below(150),
@@ -43,7 +49,7 @@ fn everything_goes_wrong() -> Result<(), String> {
 
 #[test]
 fn two_nodes_of_which_one_may_die_for_good() -> Result<(), String> {
-    let explored = run("two_nodes_of_which_one_may_die_for_good", |rng| Faults {
+    let explored = run("survives_permanent_loss_of_one_of_two_nodes", |rng| Faults {
         loss: rng.below(100),
         copies: rng.below(100),
         refusals: rng.below(100),
@@ -57,7 +63,7 @@ fn two_nodes_of_which_one_may_die_for_good() -> Result<(), String> {
     Ok(())
 }
 
-/// All is well but for one crash, at each step in turn, of the coordinator or of each participant.
+/// Injects a single crash of the coordinator or a participant at a random step, and no other faults.
 #[test]
 fn one_crash_at_every_step() -> Result<(), String> {
     let explored = run("one_crash_at_every_step", |rng| {
@@ -68,17 +74,17 @@ fn one_crash_at_every_step() -> Result<(), String> {
     Ok(())
 }
 
-/// Many reads beside many commits, nothing else.
+/// Runs many concurrent reads and commits without faults.
 #[test]
 fn nothing_goes_wrong() -> Result<(), String> {
-    let explored = run("nothing_goes_wrong", |_| Faults::default())?;
+    let explored = run("commits_everything_without_faults", |_| Faults::default())?;
     worth_it(&explored, true);
     let total = explored.total;
-    assert_eq!((total.aborted, total.crashes), (0, 0), "nothing went wrong, but {total:?}");
+    assert_eq!((total.aborted, total.crashes), (0, 0), "aborts or crashes without injected faults: {total:?}");
     Ok(())
 }
 
-/// Exploring says nothing if hardly anything happens.
+/// Asserts that the runs had enough activity to be meaningful.
 fn worth_it(explored: &Explored<Counts>, reads: bool) {
     let runs = explored.runs as usize;
     let is_enough = |count: usize| explored.is_replay || count >= runs;

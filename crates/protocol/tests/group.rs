@@ -1,18 +1,23 @@
-//! The log of a replica group of 3 to 7 members, under drivers that sleep and crash, lost and late requests, members that crash, lose their data or differ, logs
-//! that expire, and rules that change.
+//! Simulation tests for the log of a replica group with 3 to 7 members. Drivers pause and crash, requests are lost or
+//! delayed, members crash, lose data or diverge, logs expire, and the configuration changes.
 //!
-//! In every run, at every step: a committed batch never changes and is in every log that is adopted later, nothing else is applied, a member takes nothing from
-//! another epoch than its promise, and logs match. At the end, when all is well again, the group commits, has the rule that is wanted, and each member is a
-//! voter that has applied and trimmed the whole log.
+//! Checked at every step:
+//! - A committed batch never changes and is in every log that is adopted later.
+//! - Only committed batches are applied.
+//! - A member accepts requests only from the epoch that it promised.
+//! - Logs match.
 //!
-//! [`explore`] says how to repeat a run.
+//! After the faults stop, the group must commit and reach the wanted configuration, and each member must be a voter
+//! that has applied and trimmed the whole log.
+//!
+//! See [`explore`] for how to replay a run.
 
 mod replicas;
 
 use atoll_sim::{Campaign, Explored, Rng, Run, Trace, explore};
 use replicas::{Broken, Counts, Faults, World};
 
-/// Each kind of fault is left out of some runs, so that the others get further.
+/// Generates the faults for a seed. Each kind is disabled in some runs, so that the other kinds reach deeper states.
 fn faults(seed: u64) -> Faults {
     let mut rng = Rng::new(seed ^ 0x5eed);
     let mut up_to = |most: usize| if rng.chance(250) { 0 } else { rng.below(most + 1) };
@@ -31,7 +36,7 @@ fn faults(seed: u64) -> Faults {
 
 #[test]
 fn everything_goes_wrong() -> Result<(), String> {
-    let test = "everything_goes_wrong";
+    let test = "survives_all_faults";
     let campaign = Campaign { package: "atoll-protocol", target: "--test group", test, regressions: "", seconds: 3 };
     let run = |Run { seed, trace }: Run| {
         let mut world = World::new(seed, faults(seed), trace == Trace::Printed);
@@ -41,19 +46,22 @@ fn everything_goes_wrong() -> Result<(), String> {
     let Explored { total, runs, is_replay } = explore(campaign, |total: &Counts| total.runs >= 1000, run)?;
     let Counts { committed, fenced, trimmed, wiped, differed, given_up, admitted, rules, closed, .. } = total;
     let happened = [committed, fenced, trimmed, wiped, differed, given_up, admitted, rules];
-    assert!(is_replay || happened.iter().all(|count| *count >= runs / 4), "hardly anything in {runs} runs: {total:?}");
+    assert!(
+        is_replay || happened.iter().all(|count| *count >= runs / 4),
+        "too little activity in {runs} runs: {total:?}"
+    );
     assert!(closed <= runs / 50, "too many groups are left without a quorum in {runs} runs: {total:?}");
     Ok(())
 }
 
-/// Some run finds this wrong: the checks are worth nothing if they cannot fail.
+/// Asserts that some run detects the injected bug with the `expected` message. This verifies that the checks can fail.
 #[track_caller]
 fn assert_found_out(broken: Broken, wrong: &str) {
     let finds = |seed: &u64| {
         let outcome = World::new(*seed, Faults { broken, ..faults(*seed) }, false).suffer();
         outcome.is_err_and(|found| found.contains(wrong))
     };
-    let seed = (0..5000).find(finds).unwrap_or_else(|| panic!("no run with {broken:?} finds that {wrong}"));
+    let seed = (0..5000).find(finds).unwrap_or_else(|| panic!("no run with {broken:?} reported \"{wrong}\""));
     println!("{broken:?}: seed {seed}");
 }
 

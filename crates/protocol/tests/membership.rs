@@ -1,10 +1,11 @@
-//! Membership under random loss, repetition, delay, sleep, crashes, restarts, goodbyes, and cuts in one direction or both.
+//! Simulation tests for membership, with message loss, duplication and delay, pauses, crashes, restarts, graceful
+//! leaves, and links cut in one or both directions.
 //!
-//! In every run, at every step: what a node believes of another only moves to greater claims, a run that has left stays left, and
-//! messages are bounded. At the end, when all is well again, every living node believes of each what is true, within the time
-//! that [`Options::agreement`] gives.
+//! Checked at every step: a node's claims about its peers only increase, an incarnation that has left never returns,
+//! and message sizes are bounded. After the faults stop, every live node must have the correct state for all nodes
+//! within [`Options::agreement`].
 //!
-//! [`explore`] says how to repeat a run.
+//! See [`explore`] for how to replay a run.
 
 mod cluster;
 
@@ -38,7 +39,7 @@ fn run(test: &str, make: impl Fn(&mut Rng) -> (Size, Faults)) -> Result<Explored
 #[test]
 fn everything_goes_wrong() -> TestResult {
     let options = quick()?;
-    let Explored { total, runs, .. } = run("everything_goes_wrong", |rng| {
+    let Explored { total, runs, .. } = run("survives_all_faults", |rng| {
         let size = Size { nodes: 3 + rng.below(5), options, seconds: 60 + rng.below(120) as u64 };
         let faults = Faults {
             loss: rng.below(300),
@@ -56,13 +57,16 @@ fn everything_goes_wrong() -> TestResult {
     })?;
     let happened = [total.refuted, total.rightly_down, total.left, total.restarts, total.pauses, total.wrongly_down];
     let enough = runs / 2;
-    // A few runs may all have drawn good weather.
-    assert!(runs < 10 || happened.iter().all(|count| *count >= enough), "hardly anything in {runs} runs: {total:?}");
+    // A small number of runs may happen to contain few faults.
+    assert!(
+        runs < 10 || happened.iter().all(|count| *count >= enough),
+        "too little activity in {runs} runs: {total:?}"
+    );
     Ok(())
 }
 
-/// At the usual settings, in a network that loses a tenth of what is sent. A suspicion there costs a few messages, and is rare (61 runs, 305 hours of a node:
-/// six, all refuted); nobody is taken for down.
+/// With the default settings and 10% message loss, false suspicions are rare and no node is marked down. A suspicion
+/// costs only a few messages.
 #[test]
 fn a_tenth_of_the_messages_is_lost() -> TestResult {
     let size = Size { nodes: 5, options: Options::default(), seconds: 3600 };
@@ -79,11 +83,11 @@ fn a_tenth_of_the_messages_is_lost() -> TestResult {
     Ok(())
 }
 
-/// Who wakes up draws no conclusions about others from not having heard them.
+/// A node that resumes after a pause does not suspect its peers because of the heartbeats that it missed.
 #[test]
 fn one_node_sleeps_again_and_again() -> TestResult {
     let options = quick()?;
-    let Explored { total, .. } = run("one_node_sleeps_again_and_again", |rng| {
+    let Explored { total, .. } = run("paused_node_does_not_suspect_its_peers", |rng| {
         let size = Size { nodes: 2 + rng.below(4), options, seconds: 600 };
         (size, Faults { sleeps: 50, sleeper: Some(rng.below(size.nodes)), ..Faults::default() })
     })?;
@@ -92,7 +96,7 @@ fn one_node_sleeps_again_and_again() -> TestResult {
     Ok(())
 }
 
-/// One does not hear one other, and each of the two is heard by a third.
+/// One node cannot reach another, but a third node can reach both.
 #[test]
 fn one_path_is_cut_in_one_direction() -> TestResult {
     let options = quick()?;
@@ -106,7 +110,7 @@ fn one_path_is_cut_in_one_direction() -> TestResult {
     Ok(())
 }
 
-/// At the usual settings, a killed process is known to be gone much sooner than by its silence.
+/// With the default settings, a killed process is detected much sooner than by the heartbeat timeout.
 #[test]
 fn a_killed_process_is_down_everywhere_within_two_seconds() {
     for seed in 0..50 {
@@ -122,7 +126,7 @@ fn a_killed_process_is_down_everywhere_within_two_seconds() {
     }
 }
 
-/// More nodes than a message has room for.
+/// The cluster has more nodes than fit in one gossip message.
 #[test]
 fn twenty_nodes_agree_in_time() -> TestResult {
     let size = Size { nodes: 20, options: quick()?, seconds: 2 };

@@ -1,11 +1,11 @@
-//! Golden scripts: `tests/scripts/*.txt` are conversations with the state machines, to be read by people.
+//! Golden tests: `tests/scripts/*.txt` are human-readable transcripts of the state machines' inputs and outputs.
 //!
-//! A line that begins at the margin is an input, and the indented lines below it are what the machine wants done, then
-//! when it wants to be woken if that has changed. `+5s` lets time pass. `== title` begins a new case with a new machine, `#` a comment.
-//! The first word of a file's name says which machine it is about.
+//! An unindented line is an input. The indented lines below it are the resulting effects, followed by the next timer if
+//! it changed. `+5s` advances the time. `== title` starts a new case with a new state machine, and `#` starts a
+//! comment. The first word of the file name selects the state machine.
 //!
-//! `UPDATE=1 cargo test -p atoll-protocol --test scripts` writes what the machines do into the files: read the difference before
-//! you commit it.
+//! `UPDATE=1 cargo test -p atoll-protocol --test scripts` writes the actual output to the files. Review the diff before
+//! committing it.
 
 mod script;
 
@@ -37,7 +37,7 @@ fn machines_do_what_the_scripts_say() -> TestResult {
     if wrong.is_empty() { Ok(()) } else { Err(format!("{wrong}\nUPDATE=1 rewrites the scripts").into()) }
 }
 
-/// Plays a script, and returns it with what the machines did.
+/// Runs a script and returns its text with the actual output.
 fn play(name: &str, text: &str) -> Result<String, String> {
     let mut out = String::new();
     let mut subject = script::subject(name)?;
@@ -64,7 +64,7 @@ fn play(name: &str, text: &str) -> Result<String, String> {
     Ok(out)
 }
 
-/// The first place where they part, with what surrounds it.
+/// Writes the first difference between the expected and actual text to `out`, with context.
 fn difference(path: &Path, written: &str, played: &str, out: &mut String) -> std::fmt::Result {
     let (written, played): (Vec<&str>, Vec<&str>) = (written.lines().collect(), played.lines().collect());
     let same = written.iter().zip(&played).take_while(|(w, p)| w == p).count();

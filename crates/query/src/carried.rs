@@ -1,8 +1,8 @@
-//! Values that travel to functions with DataFusion's options.
+//! Passes values to functions through DataFusion's configuration extensions.
 //!
-//! Invariant: such a value is no option: it cannot be set by text, and is not listed.
+//! Invariant: these values are not real options. They cannot be set from text and are not listed.
 
-/// Lets a type travel under a prefix, which nothing else may have.
+/// Implements `ConfigExtension` for a type. The prefix must be unique.
 macro_rules! carried {
     ($carried:ty, $prefix:literal) => {
         impl datafusion::common::config::ExtensionOptions for $carried {

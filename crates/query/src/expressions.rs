@@ -1,13 +1,14 @@
-//! The expressions of a plan's nodes.
+//! Helpers for rewriting the expressions of a plan node.
 //!
-//! Invariant: a column keeps its name, whatever becomes of the expression that gives it, as nodes above ask for it by that.
+//! Invariant: rewriting an expression preserves its output column name, because parent nodes refer to the column by
+//! name.
 
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
-/// What the expressions of a node can name: the columns of its inputs.
+/// Returns the merged schema of a node's inputs, which its expressions can reference.
 pub(crate) fn inputs(node: &LogicalPlan) -> DFSchema {
     let mut schema = DFSchema::empty();
     for input in node.inputs() {
@@ -16,10 +17,10 @@ pub(crate) fn inputs(node: &LogicalPlan) -> DFSchema {
     schema
 }
 
-/// Puts others in the place of a node's expressions. Its schema is as before.
+/// Rewrites a node's expressions, preserving its schema.
 ///
 /// # Errors
-/// Those of `change`; 57014 if the statement is interrupted.
+/// Any error from `change`, or 57014 if the statement is cancelled.
 pub(crate) fn map(
     node: LogicalPlan,
     mut change: impl FnMut(Expr) -> Result<Transformed<Expr>>,

@@ -1,8 +1,9 @@
-//! Atoll's query layer: binder, router, localization, optimizer rules, DML, EXPLAIN. The only crate that knows DataFusion.
+//! Atoll's query layer: binder, router, localization, optimizer rules, DML and EXPLAIN. This is the only crate that
+//! depends on DataFusion.
 //!
-//! [`SqlEngine`] is what entrances connect to. A statement takes one of three ways: a *keyed* statement runs straight against
-//! storage, any other query goes through DataFusion (bind, localize, reduce, execute), and a statement that changes rows evaluates
-//! row images through the same and writes them in a transaction. Everything else is a change of the catalog.
+//! [`SqlEngine`] is the entry point for the listeners. There are three execution paths. A *keyed* statement runs
+//! directly against storage. Any other query goes through DataFusion (bind, localize, reduce, execute). DML computes
+//! row images with DataFusion and writes them in a transaction. All other statements change the catalog.
 
 mod broker;
 mod carried;

@@ -1,6 +1,6 @@
-//! Rows between Arrow's columns and Atoll's values.
+//! Conversion between Arrow columns and rows of Atoll values.
 //!
-//! Invariant: `values(batch(rows)) == rows` for rows whose values are of their columns' types.
+//! Invariant: converting rows to a batch and back returns the same rows, if each value has its column's type.
 
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use datafusion::arrow::array::{
@@ -14,10 +14,11 @@ use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::{DFSchema, ScalarValue, TableReference};
 use std::sync::Arc;
 
-/// The rows of a batch, each column read as the SQL type beside it (an array of another Arrow type is cast first).
+/// Converts a batch to rows, reading each column as the corresponding type in `types`. Columns of another Arrow type
+/// are cast first.
 ///
 /// # Errors
-/// `CannotCoerce` when a column cannot be read as its type.
+/// `CannotCoerce` if a column cannot be read as its type.
 pub(crate) fn from_batch(batch: &RecordBatch, types: &[SqlType]) -> Result<Vec<Row>> {
     let mut rows: Vec<Row> = (0..batch.num_rows()).map(|_| Vec::with_capacity(types.len())).collect();
     for (column, ty) in batch.columns().iter().zip(types) {
@@ -29,12 +30,12 @@ pub(crate) fn from_batch(batch: &RecordBatch, types: &[SqlType]) -> Result<Vec<R
     Ok(rows)
 }
 
-/// A count, as SQL has it.
+/// Converts a count to a `bigint` value, saturating at its maximum.
 pub(crate) fn number(n: u64) -> Value {
     Value::Int8(i64::try_from(n).unwrap_or(i64::MAX))
 }
 
-/// One value of an array that is read as a SQL type.
+/// Reads one element of an array as the given SQL type.
 ///
 /// # Errors
 /// `CannotCoerce`.
@@ -42,7 +43,7 @@ pub(crate) fn value_at(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Valu
     read(&as_carried(array, ty)?, at, ty)
 }
 
-/// An array as the Arrow type that carries a SQL type.
+/// Casts an array to the Arrow type that represents a SQL type.
 ///
 /// # Errors
 /// `CannotCoerce`.
@@ -51,7 +52,7 @@ pub(crate) fn as_carried(column: &ArrayRef, ty: &SqlType) -> Result<ArrayRef> {
     if *column.data_type() == wanted || matches!(ty, SqlType::Array(_)) {
         return Ok(column.clone());
     }
-    // `safe` would turn what cannot be cast into NULL.
+    // `safe` would turn values that cannot be cast into NULL.
     let options = CastOptions { safe: false, ..CastOptions::default() };
     cast_with_options(column, &wanted, &options)
         .map_err(|e| Error::new(ErrorKind::CannotCoerce, format!("cannot read {} as {ty}: {e}", column.data_type())))
@@ -59,7 +60,7 @@ pub(crate) fn as_carried(column: &ArrayRef, ty: &SqlType) -> Result<ArrayRef> {
 
 fn read(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Value> {
     match ty {
-        // Items may be carried otherwise than the list says.
+        // The elements' Arrow type may differ from the one for the declared item type.
         SqlType::Array(item) if !array.is_null(at) => {
             let list = array.as_list_opt::<i32>().ok_or_else(|| {
                 Error::new(ErrorKind::CannotCoerce, format!("cannot read {} as {ty}", array.data_type()))
@@ -71,23 +72,23 @@ fn read(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Value> {
     }
 }
 
-/// An Arrow schema for columns of these types.
+/// Returns an Arrow schema for the given column names and types.
 pub(crate) fn schema_of<'a>(columns: impl IntoIterator<Item = (&'a str, &'a SqlType)>) -> SchemaRef {
     Arc::new(Schema::new(columns.into_iter().map(|(name, ty)| ty.field(name, true)).collect::<Vec<Field>>()))
 }
 
-/// The columns of a relation as expressions name them. The relation's name is taken as it is: from a text, the planner would read it as SQL.
+/// Qualifies a schema with a relation name. The name is used verbatim, whereas the planner would parse a string as SQL.
 ///
 /// # Errors
-/// `Internal` for columns of the same name.
+/// `Internal` if two columns have the same name.
 pub(crate) fn under_name(relation: &str, schema: &Schema) -> Result<DFSchema> {
     DFSchema::try_from_qualified_schema(TableReference::bare(relation), schema).map_err(crate::read::map_error)
 }
 
-/// A batch of rows whose columns have these types; `schema` is [`schema_of`] the same types.
+/// Converts rows to a batch. `schema` must be the result of [`schema_of`] for the same types.
 ///
 /// # Errors
-/// `Internal` when a value is not of its column's type.
+/// `Internal` if a value does not have its column's type.
 pub(crate) fn to_batch(schema: &SchemaRef, types: &[SqlType], rows: &[impl AsRef<[Value]>]) -> Result<RecordBatch> {
     let columns = types
         .iter()
@@ -96,7 +97,7 @@ pub(crate) fn to_batch(schema: &SchemaRef, types: &[SqlType], rows: &[impl AsRef
         .collect::<Result<Vec<_>>>()?;
     let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
     RecordBatch::try_new_with_options(schema.clone(), columns, &options)
-        .map_err(|e| Error::internal(format!("rows do not fit their schema: {e}")))
+        .map_err(|e| Error::internal(format!("rows do not match their schema: {e}")))
 }
 
 fn build<'a>(ty: &SqlType, len: usize, values: impl Iterator<Item = &'a Value>) -> Result<ArrayRef> {
@@ -174,25 +175,28 @@ fn build<'a>(ty: &SqlType, len: usize, values: impl Iterator<Item = &'a Value>) 
                     other => return Err(mismatch(ty, other)),
                 }
             }
-            let DataType::List(field) = ty.arrow() else { return Err(Error::internal("array type without list")) };
+            let DataType::List(field) = ty.arrow() else {
+                return Err(Error::internal("array type is not represented as an Arrow list"));
+            };
             let inner = build(item, items.len(), items.into_iter())?;
             Arc::new(
                 ListArray::try_new(field, OffsetBuffer::from_lengths(lengths), inner, Some(NullBuffer::from(valid)))
-                    .map_err(|e| Error::internal(format!("array value: {e}")))?,
+                    .map_err(|e| Error::internal(format!("could not build array value: {e}")))?,
             )
         }
     })
 }
 
 fn mismatch(ty: &SqlType, value: &Value) -> Error {
-    Error::internal(format!("a value of a column of type {ty} is {value:?}"))
+    Error::internal(format!("column of type {ty} has a value of another type: {value:?}"))
 }
 
-/// One value as a DataFusion scalar of its SQL type.
+/// Converts a value to a DataFusion scalar of the given SQL type.
 ///
 /// # Errors
-/// `Internal` when the value is not of that type.
+/// `Internal` if the value does not have that type.
 pub(crate) fn to_scalar(ty: &SqlType, value: &Value) -> Result<ScalarValue> {
     let array = build(ty, 1, std::iter::once(value))?;
-    ScalarValue::try_from_array(&array, 0).map_err(|e| Error::internal(format!("scalar: {e}")))
+    ScalarValue::try_from_array(&array, 0)
+        .map_err(|e| Error::internal(format!("could not convert value to scalar: {e}")))
 }

@@ -1,4 +1,4 @@
-//! Replica groups in SQL: sessions over a node with embedded sites.
+//! SQL tests of replica groups, using sessions on a node with embedded sites.
 
 mod world;
 

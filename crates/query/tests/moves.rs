@@ -1,4 +1,5 @@
-//! MOVE FRAGMENT, and copies that are set aside, in SQL: sessions over a node with embedded sites and a PostgreSQL server that dies.
+//! SQL tests of MOVE FRAGMENT and stale replicas, using a node with embedded sites and a PostgreSQL server that
+//! crashes.
 
 #[path = "../../adapters/tests/conformance/server.rs"]
 #[allow(dead_code, reason = "shared with the tests of adapters")]
@@ -76,7 +77,7 @@ async fn writes_go_on_while_a_copy_is_down() -> TestResult {
     )
     .await?;
     server.crash();
-    // Each statement by itself succeeds, without the client's help.
+    // Each autocommit statement succeeds without a client retry.
     assert_eq!(c.run("INSERT INTO t VALUES (5000, 5000)").await?, ["INSERT 0 1"]);
     assert_eq!(
         c.run("SELECT site, state FROM atoll.replicas WHERE table_name = 't' ORDER BY 1").await?,
@@ -84,7 +85,7 @@ async fn writes_go_on_while_a_copy_is_down() -> TestResult {
     );
     assert_eq!(c.run("DELETE FROM t WHERE id <= 100").await?, ["DELETE 100"]);
     assert_eq!(c.run("UPDATE t SET n = id + 10000 WHERE id BETWEEN 101 AND 200").await?, ["UPDATE 100"]);
-    // Values that the copy still has in other rows.
+    // The stale replica still has these values in other rows.
     assert_eq!(c.run("INSERT INTO t SELECT -g, g FROM generate_series(1, 200) g").await?, ["INSERT 0 200"]);
     let whole = "SELECT count(*), sum(id), sum(n) FROM t";
     let expected = c.run(whole).await?;
@@ -95,7 +96,7 @@ async fn writes_go_on_while_a_copy_is_down() -> TestResult {
     let states = "SELECT site, state FROM atoll.replicas WHERE table_name = 't' ORDER BY 1";
     until(&mut c, states, &["a serving", "pg serving"]).await?;
     for _ in 0..4 {
-        // From one copy and the other.
+        // Repeat the query, so that both replicas are read.
         assert_eq!(c.run(whole).await?, expected);
     }
     assert_eq!(c.run("INSERT INTO strict VALUES (1)").await?, ["INSERT 0 1"]);

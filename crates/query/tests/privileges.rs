@@ -1,4 +1,5 @@
-//! Roles and privileges beyond what a script of one connection shows: users side by side, what Atoll adds to PostgreSQL's rules.
+//! Tests of roles and privileges that a single-connection script cannot cover: concurrent users, and the rules that
+//! Atoll adds to PostgreSQL's.
 
 mod world;
 
@@ -18,7 +19,8 @@ async fn users_side_by_side() -> TestResult {
         )
         .await?;
     let (mut ann, mut bob) = (world.session("ann").await?, world.session("bob").await?);
-    // The same text in three sessions: bound once for each, and refused to two of them, on the keyed path as well.
+    // The same statement is bound separately for each of three sessions, and rejected for two of them, also on the
+    // keyed path.
     let keyed = "SELECT n FROM t WHERE id = 1";
     for _ in 0..2 {
         assert_eq!(atoll.run(keyed).await?, ["10"]);
@@ -34,13 +36,17 @@ async fn users_side_by_side() -> TestResult {
     atoll.run("REVOKE SELECT ON t FROM ann").await?;
     assert_eq!(ann.refused("EXECUTE p").await, "42501");
     assert_eq!(ann.refused("UPDATE t SET n = n + 1 WHERE id = 1").await, "42501");
-    assert_eq!(ann.run("UPDATE t SET n = 0").await?, ["UPDATE 2"], "which reads nothing");
-    // A grant is part of its transaction.
+    assert_eq!(
+        ann.run("UPDATE t SET n = 0").await?,
+        ["UPDATE 2"],
+        "an UPDATE that reads no column does not need SELECT"
+    );
+    // GRANT is transactional.
     atoll.run("BEGIN; GRANT SELECT ON t TO bob").await?;
     assert_eq!(bob.refused(keyed).await, "42501");
     atoll.run("ROLLBACK").await?;
     assert_eq!(bob.refused(keyed).await, "42501");
-    // Nobody becomes what they are no member of.
+    // A user cannot switch to a role that it is not a member of.
     assert_eq!(bob.refused("SET ROLE ann").await, "42501");
     assert_eq!(bob.refused("SET ROLE atoll").await, "42501");
     assert_eq!(bob.refused("SET role = 'atoll'").await, "42501");
@@ -75,13 +81,14 @@ async fn what_concerns_the_cluster_is_the_administrators() -> TestResult {
     for statement in of_administrators {
         assert_eq!(ann.refused(statement).await, "42501", "{statement}");
     }
-    // CREATEROLE does not lead there.
+    // CREATEROLE does not allow becoming an administrator.
     let mut boss = world.session("boss").await?;
     assert_eq!(boss.refused("CREATE ROLE atoll_admin").await, "42501");
     atoll.run("CREATE ROLE atoll_admin").await?;
     assert_eq!(boss.refused("GRANT atoll_admin TO boss").await, "42501");
     assert_eq!(boss.refused("DROP ROLE atoll_admin").await, "42501");
-    // Nor by way of those who may become administrators: their password and membership in them are as good as the role.
+    // CREATEROLE also cannot manage roles that can become administrators. Their password, or membership in them, is
+    // equivalent to the role itself.
     atoll
         .run(
             "CREATE ROLE ops LOGIN NOINHERIT; GRANT atoll_admin TO ops; CREATE ROLE deputy; GRANT atoll TO deputy;
@@ -103,14 +110,14 @@ async fn what_concerns_the_cluster_is_the_administrators() -> TestResult {
     }
     assert_eq!(boss.refused("SET ROLE ops").await, "42501");
     boss.run("CREATE ROLE plain; ALTER ROLE plain CREATEDB; GRANT plain TO boss; SET ROLE plain; RESET ROLE").await?;
-    // Who was given one WITH ADMIN OPTION may give it, as anywhere.
+    // As for any role, ADMIN OPTION allows granting it.
     atoll.run("GRANT ops TO boss WITH ADMIN OPTION").await?;
     boss.run("GRANT ops TO plain").await?;
     atoll.run("GRANT atoll_admin TO ann").await?;
     assert_eq!(ann.run("CREATE SITE c").await?, ["CREATE SITE"]);
     assert_eq!(ann.run("DROP SITE c").await?, ["DROP SITE"]);
     assert_ne!(ann.refused("SELECT atoll.resolve_transaction('x', 'commit')").await, "42501");
-    // Administrators are no superusers.
+    // Administrators are not superusers.
     assert_eq!(ann.refused("DROP TABLE t").await, "42501");
     assert_eq!(ann.refused("CREATE ROLE x").await, "42501");
     Ok(())
@@ -140,7 +147,7 @@ async fn fragments_and_keys_follow_their_table() -> TestResult {
     assert_eq!(ann.refused("GRANT SELECT (id) ON f TO bob").await, "0A000");
     ann.run("GRANT SELECT ON f TO bob").await?;
     assert_eq!(bob.run("SELECT id FROM f_x").await?, ["1"]);
-    // Placed as another table's rows are, or referring to them: both bind that table.
+    // Both colocation and a foreign key require REFERENCES on the parent table.
     assert_eq!(
         ann.refused(
             "CREATE TABLE d (id int PRIMARY KEY, x int REFERENCES p) WITH (colocate_with = 'p', colocate_on = 'x')"
@@ -156,7 +163,7 @@ async fn fragments_and_keys_follow_their_table() -> TestResult {
     ann.run("CREATE TABLE d (id int PRIMARY KEY, x int REFERENCES p) WITH (colocate_with = 'p', colocate_on = 'x')")
         .await?;
     assert_eq!(ann.refused("TRUNCATE p CASCADE").await, "42501");
-    // Strangers are not told what else is wrong.
+    // An unprivileged role gets the permission error instead of any other error.
     for (statement, owner) in [
         ("TRUNCATE p", "0A000"),
         ("ALTER TABLE p ADD COLUMN id int", "42701"),
@@ -170,9 +177,9 @@ async fn fragments_and_keys_follow_their_table() -> TestResult {
     atoll.run("CREATE SEQUENCE s").await?;
     assert_eq!(bob.refused("TRUNCATE s").await, "42809");
     assert_eq!(atoll.refused("TRUNCATE s").await, "42809");
-    // The table is made anew for its key, and belongs to whom it belonged.
+    // Adding a primary key rewrites the table, which keeps its owner.
     assert_eq!(bob.refused("ALTER TABLE late ADD PRIMARY KEY (id)").await, "42501");
-    // Its index takes what any index takes.
+    // The primary key's index requires the same privileges as any other index.
     atoll.run("REVOKE CREATE ON SCHEMA public FROM ann").await?;
     for statement in
         ["ALTER TABLE late ADD PRIMARY KEY (id)", "CREATE INDEX ON late (n)", "ALTER TABLE late ADD UNIQUE (n)"]
@@ -199,13 +206,13 @@ async fn catalogs_show_roles_and_no_passwords() -> TestResult {
              CREATE TABLE t (id int PRIMARY KEY); GRANT SELECT ON t TO bob WITH GRANT OPTION; GRANT INSERT ON t TO PUBLIC",
         )
         .await?;
-    assert!(world.engine.credentials("ann").is_none(), "its password has expired");
+    assert!(world.engine.credentials("ann").is_none(), "the password has expired");
     assert!(matches!(world.engine.credentials("bob"), Some(Credentials::Scram(_))));
     assert_eq!(
         atoll.run("SELECT array_to_string(relacl, ' ') FROM pg_class WHERE relname = 't'").await?,
         ["atoll=arwdDxt/atoll bob=r*/atoll =a/atoll"]
     );
-    // What psql asks for \du and \dp.
+    // The queries that psql runs for `\du` and `\dp`.
     assert_eq!(
         atoll
             .run(
@@ -237,7 +244,7 @@ async fn catalogs_show_roles_and_no_passwords() -> TestResult {
         shown.extend(atoll.run(&format!("SELECT * FROM {view}")).await?);
     }
     assert!(!shown.iter().any(|line| line.contains("SCRAM") || line.contains("secret")), "{shown:?}");
-    // Everybody changes their own password, and nothing else.
+    // A role can change its own password, but no other attribute.
     let mut bob = world.session("bob").await?;
     bob.run("ALTER ROLE bob PASSWORD 'another'").await?;
     for statement in
@@ -248,7 +255,7 @@ async fn catalogs_show_roles_and_no_passwords() -> TestResult {
     Ok(())
 }
 
-/// What a transaction has seen before stays as it was; what its user may do does not.
+/// A transaction keeps its snapshot of the data, but not of its user's privileges.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoke_reaches_open_transactions() -> TestResult {
     let world = World::new().await?;
@@ -305,7 +312,7 @@ async fn a_revoke_reaches_open_transactions() -> TestResult {
         }
     }
     assert!(kept.is_empty(), "{kept:#?}");
-    // It is the same with what is given meanwhile. A superuser is asked as well, once one is not any more.
+    // A grant also applies to open transactions, and so does the loss of superuser status.
     eve.run("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
     assert_eq!(eve.run("SELECT 1").await?, ["1"]);
     atoll.run("GRANT SELECT ON other TO eve").await?;
@@ -317,7 +324,7 @@ async fn a_revoke_reaches_open_transactions() -> TestResult {
     Ok(())
 }
 
-/// Statements that planning would otherwise run over a table that the user may not read.
+/// Covers the statement forms that could read a table without a privilege check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_way_around() -> TestResult {
     let world = World::new().await?;
@@ -375,7 +382,11 @@ async fn no_way_around() -> TestResult {
     assert!(around.is_empty(), "{around:#?}");
     bob.run("CREATE VIEW v AS SELECT * FROM secret").await?;
     assert_eq!(bob.refused("SELECT * FROM v").await, "42501");
-    assert_eq!(atoll.refused("SELECT * FROM v").await, "42501", "as its owner, whoever asks");
+    assert_eq!(
+        atoll.refused("SELECT * FROM v").await,
+        "42501",
+        "a view is checked as its owner, regardless of the caller"
+    );
     assert_eq!(bob.run("SELECT * FROM own").await?, ["1 o"]);
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! Timestamps of a process that is a database by itself: microseconds since 1970, or one more than the last where the wall clock lags.
+//! The timestamp oracle of a standalone server. A timestamp is microseconds since the Unix epoch, or the previous
+//! timestamp plus one if the wall clock is behind.
 //!
-//! Invariant: none is given out before a limit above it is durable, and a start goes on at that limit. So they only grow, whatever crashes and
-//! wherever the wall clock is set.
+//! Invariant: a timestamp is issued only after a limit above it is durable, and a restart resumes at that limit.
+//! Timestamps therefore always increase, despite crashes and wall clock changes.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,21 +11,21 @@ use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use atoll_storage::{Space, Store, TxnOptions};
 use tokio::sync::Mutex;
 
-/// The key space of the limit, and its key there.
+/// The key space and key of the stored limit.
 const SPACE: &str = "clock";
 const LIMIT: &[u8] = b"limit";
 
-/// Microseconds that one write of the limit covers.
+/// How far each write advances the limit, in microseconds.
 const LEASE: u64 = 10_000_000;
 
-/// Gives them out.
+/// Issues increasing timestamps.
 pub struct Clock {
     store: Arc<Store>,
-    /// Read at the first use.
+    /// Loaded from the store on first use.
     lease: Mutex<Option<Lease>>,
 }
 
-/// The timestamps that can be given out without a write.
+/// The range of timestamps that can be issued without a write.
 struct Lease {
     space: Arc<Space>,
     next: u64,
@@ -32,15 +33,15 @@ struct Lease {
 }
 
 impl Clock {
-    /// One whose limit is kept in this store.
+    /// Creates a clock that stores its limit in `store`.
     pub fn new(store: Arc<Store>) -> Clock {
         Clock { store, lease: Mutex::default() }
     }
 
-    /// Draws so many, in ascending order.
+    /// Allocates `count` timestamps in ascending order.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Returns errors from the store.
     pub async fn draw(&self, count: u16) -> Result<Vec<Timestamp>> {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.draw_at(wall.as_micros().try_into().unwrap_or(0), count).await
@@ -68,10 +69,10 @@ impl Clock {
 
     async fn read(&self) -> Result<Lease> {
         let store = self.store.clone();
-        // Makes files at the first time.
+        // Opening the key space creates files the first time.
         let space = tokio::task::spawn_blocking(move || store.space(SPACE)).await;
         let space = space.map_err(|panic| Error::internal(panic.to_string()))??;
-        let damaged = |_| Error::new(ErrorKind::DataCorrupted, "the limit of timestamps cannot be read");
+        let damaged = |_| Error::new(ErrorKind::DataCorrupted, "stored timestamp limit is corrupt");
         let limit = match self.store.begin(TxnOptions::default()).get(&space, LIMIT)? {
             Some(stored) => u64::from_le_bytes(stored.payload().try_into().map_err(damaged)?),
             None => 0,

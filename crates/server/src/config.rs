@@ -1,7 +1,8 @@
-//! The server's configuration: defaults, then a TOML file, then `ATOLL_*` variables, then flags.
+//! The server's configuration. In increasing order of precedence: defaults, a TOML file, `ATOLL_*` variables, and
+//! flags.
 //!
-//! Invariants: an unknown key is refused with its line, never ignored; `example.toml` beside this file names every
-//! setting and parses to the defaults (both are tests below).
+//! Invariants: an unknown key is rejected with its line number, never ignored. `example.toml` in this directory names
+//! every setting and parses to the defaults. The tests below check both.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -16,115 +17,115 @@ use crate::units::{Addresses, ByteSize, HostPort, Span};
 /// The commented example that `atoll config --example` prints.
 pub const EXAMPLE: &str = include_str!("example.toml");
 
-/// Everything that `atoll serve` can be told.
+/// The settings of `atoll serve`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ServeConfig {
     /// The directory that holds the catalog and the embedded sites.
     pub data: PathBuf,
-    /// Where PostgreSQL clients connect.
+    /// The listen address for PostgreSQL clients.
     #[serde(deserialize_with = "crate::units::deserialize_resolved")]
     pub sql_addr: SocketAddr,
-    /// Where HTTP clients connect.
+    /// The listen addresses for HTTP clients.
     pub http_addr: Addresses,
     /// The origins of the browser applications that may call endpoints.
     pub cors_origins: Vec<CorsOrigin>,
-    /// A file whose first line is the first password of the user `atoll`, if nobody has any yet.
+    /// A file whose first line is the initial password of the user `atoll`. Used only if no role has a password yet.
     pub password_file: Option<PathBuf>,
-    /// This node's number in its cluster; without one, the process is a database by itself.
+    /// This node's ID in its cluster. Without one, the process is a standalone server.
     pub node_id: Option<u16>,
-    /// Nodes of the cluster to join, as `host:port`; may include this node. A node that knows no cluster founds one if
-    /// the list is empty, and otherwise waits for a cluster or for `atoll init`.
+    /// Nodes of the cluster to join, as `host:port`. May include this node. A node without a cluster founds one if the
+    /// list is empty, and otherwise waits for a cluster or for `atoll init`.
     pub join: Vec<String>,
-    /// A node that knows no cluster waits until one takes it in, instead of founding one.
+    /// If true, a node without a cluster waits to be added to one, instead of founding one.
     pub spare: bool,
-    /// How the nodes of a cluster speak to each other.
+    /// Settings for communication between nodes.
     pub cluster: ClusterConfig,
     /// How long a statement waits for a row lock before it fails with 55P03.
     pub lock_timeout: Span,
-    /// Whether a commit is on disk before it is acknowledged.
+    /// True if a commit is flushed to disk before it is acknowledged.
     pub synchronous_commit: bool,
-    /// Whether statements are counted for `atoll.statements` and `atoll.history`.
+    /// True if statement statistics are collected for `atoll.statements` and `atoll.history`.
     pub statistics: bool,
-    /// How long running statements may finish after SIGTERM.
+    /// How long running statements may continue after SIGTERM.
     pub shutdown_grace: Span,
-    /// What is logged, and how.
+    /// Logging settings.
     pub log: LogConfig,
-    /// The server's certificate; without one, connections are not encrypted.
+    /// The server's certificate. Without one, connections are not encrypted.
     pub tls: TlsConfig,
-    /// What one client may ask of the server.
+    /// Resource limits.
     pub limits: LimitsConfig,
-    /// Sizes of caches.
+    /// Cache sizes.
     pub cache: CacheConfig,
 }
 
-/// How the nodes of a cluster speak to each other, and who coordinates.
+/// Settings for communication between nodes and for electing the coordinator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClusterConfig {
-    /// Where this node listens for the others.
+    /// The listen address for other nodes.
     pub addr: HostPort,
-    /// Where the others find it, as `host:port`; `addr` when unset.
+    /// The address that other nodes connect to, as `host:port`. Defaults to `addr`.
     pub advertise: Option<String>,
-    /// The certificate authority of the cluster, in PEM. Given together with `cert` and `key`, or not at all.
+    /// The cluster's CA certificate in PEM format. `ca`, `cert` and `key` must be set together.
     pub ca: Option<PathBuf>,
     /// This node's certificate.
     pub cert: Option<PathBuf>,
-    /// Its private key.
+    /// This node's private key.
     pub key: Option<PathBuf>,
-    /// Between two heartbeats to each node.
+    /// The interval between heartbeats to each node.
     pub heartbeat: Span,
-    /// Without a sign of life for so long, a node is down.
+    /// How long a node may be silent before it is considered down.
     pub timeout: Span,
-    /// Who is nominated to coordinate.
+    /// The policy for nominating the coordinator.
     pub election: Election,
-    /// Whether this node compresses what it sends to the others.
+    /// True if this node compresses the messages that it sends to other nodes.
     pub compress: bool,
 }
 
 impl ClusterConfig {
-    /// The address at which the other nodes reach this one.
+    /// Returns the address at which the other nodes reach this one.
     pub fn advertised(&self) -> String {
         self.advertise.clone().unwrap_or_else(|| self.addr.to_string())
     }
 }
 
-/// Who is nominated to coordinate a cluster.
+/// The policy for nominating a cluster's coordinator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Election {
     /// Any node that is up to date.
     #[default]
     Raft,
-    /// The one with the highest number.
+    /// The node with the highest ID.
     Bully,
-    /// The one with the shortest predicted delay of a commit.
+    /// The node with the lowest predicted commit latency.
     Seer,
 }
 
-/// What is logged, and how.
+/// Logging settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
-    /// A level of Atoll's own messages, or a filter of targets such as `warn,atoll=info,fjall=debug`.
+    /// The level of Atoll's own messages, or a filter by target such as `warn,atoll=info,fjall=debug`.
     pub level: String,
-    /// Lines for people or objects for machines.
+    /// The output format.
     pub format: LogFormat,
-    /// The URL of a collector that gets the log as well.
+    /// The URL of a collector that also receives the log.
     pub send: Option<String>,
 }
 
-/// The form of a log line.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// One readable line for each event.
+    /// One human-readable line per event.
     Text,
-    /// One JSON object for each event.
+    /// One JSON object per event.
     Json,
 }
 
-/// The server's certificate and its private key, both PEM files; given together or not at all.
+/// The server's certificate and private key, as PEM files. Both must be set together.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TlsConfig {
@@ -134,39 +135,39 @@ pub struct TlsConfig {
     pub key: Option<PathBuf>,
 }
 
-/// What one client, or all of them together, may ask of the server.
+/// Resource limits for one client and for the whole server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsConfig {
-    /// Connections served at once; one more is refused with 53300.
+    /// Maximum number of concurrent connections. Further ones are rejected with SQLSTATE 53300.
     pub connections: usize,
     /// The largest message that a client may send.
     pub message_size: ByteSize,
-    /// The memory that the default sizes are derived from; detected when unset. See [`MemorySizes`].
+    /// The amount of memory from which the default sizes are derived. Detected if unset. See [`MemorySizes`].
     pub total_memory: Option<ByteSize>,
-    /// Memory for sorting, joining and grouping, over all statements; beyond it they spill. Derived when unset.
+    /// Total memory for sorts, joins and aggregates of all statements. Beyond it they spill to disk. Derived if unset.
     pub memory: Option<ByteSize>,
-    /// Where they spill to; `DATA/spill` when unset.
+    /// The directory for spill files. Defaults to `DATA/spill`.
     pub spill_dir: Option<PathBuf>,
-    /// Disk space that spilling may take.
+    /// Maximum total size of spill files.
     pub spill_size: ByteSize,
 }
 
-/// Sizes of caches, each bounded.
+/// Size limits of the caches.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CacheConfig {
-    /// Blocks of the embedded sites' tables, over all sites of this process. Derived when unset.
+    /// The block cache, shared by all embedded sites of this process. Derived if unset.
     pub blocks: Option<ByteSize>,
-    /// Columns of whole fragments, decoded, for queries that read all of them. Derived when unset.
+    /// The cache of decoded columns, for queries that scan whole fragments. Derived if unset.
     pub columns: Option<ByteSize>,
-    /// Rows waiting in memory to be written to tables, over all sites of this process.
+    /// The in-memory write buffer, shared by all embedded sites of this process.
     pub write_buffer: ByteSize,
-    /// Changes that one transaction has not committed yet, in memory: beyond it, the transaction is refused.
+    /// Maximum size of one transaction's uncommitted changes in memory. A larger transaction fails.
     pub transaction: ByteSize,
-    /// Answers of queries, where a table or a session has them kept.
+    /// The result cache, for tables and sessions that enable it.
     pub answers: ByteSize,
-    /// Plans of statements, over all sessions.
+    /// Number of statement plans cached for all sessions.
     pub plans: usize,
 }
 
@@ -242,23 +243,23 @@ impl Default for CacheConfig {
     }
 }
 
-/// Why a configuration was refused.
+/// An error in the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file could not be read.
-    #[error("cannot read configuration {path}: {source}")]
+    #[error("could not read configuration file {path}: {source}")]
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The file is not what it should be; the message has the line.
-    #[error("configuration {path} is not valid: {source}")]
+    /// The file could not be parsed. The message includes the line number.
+    #[error("invalid configuration file {path}: {source}")]
     Parse {
         /// The file.
         path: PathBuf,
-        /// Where and why.
+        /// The parse error and its position.
         source: Box<toml::de::Error>,
     },
     /// A value that the server cannot use.
@@ -267,13 +268,13 @@ pub enum ConfigError {
 }
 
 impl ServeConfig {
-    /// Reads `path`, with defaults for what it leaves out.
+    /// Reads `path`, using defaults for omitted settings.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = text_file::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
         toml::from_str(&text).map_err(|source| ConfigError::Parse { path: path.to_owned(), source: Box::new(source) })
     }
 
-    /// Refuses combinations that no single value shows to be wrong.
+    /// Checks value ranges and combinations of settings.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let invalid = |message: &str| Err(ConfigError::Invalid(message.to_owned()));
         if self.tls.cert.is_some() != self.tls.key.is_some() {
@@ -287,12 +288,10 @@ impl ServeConfig {
             return invalid("node_id must be at least 1");
         }
         if self.node_id.is_none() && (self.spare || !self.join.is_empty()) {
-            return invalid(
-                "join and spare need a node_id: the number of this node in the cluster, which no other node has",
-            );
+            return invalid("join and spare require node_id, an ID for this node that is unique in the cluster");
         }
         if self.spare && !self.join.is_empty() {
-            return invalid("a node joins by itself (join), or waits until it is taken in (spare)");
+            return invalid("join and spare cannot be used together");
         }
         if self.limits.connections == 0 {
             return invalid("limits.connections must be at least 1");
@@ -312,7 +311,7 @@ impl ServeConfig {
         Ok(())
     }
 
-    /// This configuration with the derived memory sizes filled in.
+    /// Returns this configuration with the derived memory sizes filled in.
     pub fn with_memory_sizes(mut self) -> Self {
         let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(&self);
         (self.limits.total_memory, self.limits.memory) = (Some(total), Some(queries));
@@ -320,7 +319,7 @@ impl ServeConfig {
         self
     }
 
-    /// The directory for spilled data.
+    /// Returns the directory for spill files.
     pub fn spill_dir(&self) -> PathBuf {
         self.limits.spill_dir.clone().unwrap_or_else(|| self.data.join("spill"))
     }
@@ -339,7 +338,7 @@ mod tests {
 
     #[test]
     fn the_example_names_every_setting() {
-        // Optional settings have no default to serialise: give them values here.
+        // Optional settings have no default to serialize, so give them values.
         let tls = TlsConfig { cert: Some("c".into()), key: Some("k".into()) };
         let mut all = ServeConfig { tls, ..ServeConfig::default() }.with_memory_sizes();
         all.limits.spill_dir = Some("s".into());
@@ -372,10 +371,10 @@ mod tests {
 
     #[test]
     fn the_documentation_shows_the_example() {
-        // Read here, as a package of this crate has no page to compile in.
+        // Read the page at run time, because the packaged crate does not include it.
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
-        let page = std::fs::read_to_string(page).expect("the repository is around this crate");
-        assert!(page.contains(EXAMPLE), "docs/configuration.md shows another example.toml");
+        let page = std::fs::read_to_string(page).expect("the crate should be inside the repository");
+        assert!(page.contains(EXAMPLE), "docs/configuration.md does not match example.toml");
     }
 
     #[test]

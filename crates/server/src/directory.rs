@@ -1,7 +1,7 @@
-//! The identity of a data directory, which tells a restart from the start of a copy.
+//! The identity of a data directory, which distinguishes a restart from the start of a copy.
 //!
-//! Invariant: two directories that are in use at the same time have different identities. The identity of one
-//! directory may change, for example at a reboot; that only delays its takeover of external sites.
+//! Invariant: two directories that are in use at the same time have different identities. The identity of one directory
+//! may change, for example at a reboot, which only delays its takeover of external sites.
 
 use atoll_model::{Value, hash_values};
 use std::hash::{BuildHasher as _, RandomState};
@@ -9,10 +9,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// Differs between machines and between boots, so it also tells apart clones of a whole disk.
+/// The boot ID differs between machines and between boots, so it also distinguishes clones of a whole disk.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// Stands in where the system has no boot id: every start then counts as a start in another place.
+/// The fallback identity on systems without a boot ID. Every start then counts as a different directory.
 static PROCESS_ID: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(std::process::id()));
 
 /// Returns the identity of the directory at `path`.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The number of tables that have series.
+/// Maximum number of tables that get their own metric series.
 const MAX_TABLES: usize = 200;
 
 /// Counts the open transactions of this process.
@@ -20,14 +20,14 @@ pub type TransactionCounter = Box<dyn Fn() -> usize + Send>;
 
 /// Updates the gauges of the store and of the transactions until the store is dropped.
 pub async fn keep(store: Weak<Store>, open_transactions: TransactionCounter) {
-    describe_gauge!("atoll_storage_disk_bytes", Unit::Bytes, "Bytes on disk of the embedded sites");
-    describe_gauge!("atoll_storage_locked_keys", "Keys that transactions have locked");
-    describe_gauge!("atoll_storage_refuses_writes", "1 when the store takes no more writes");
-    describe_gauge!("atoll_transactions_open", "Transactions that are open");
+    describe_gauge!("atoll_storage_disk_bytes", Unit::Bytes, "Disk space used by the embedded sites");
+    describe_gauge!("atoll_storage_locked_keys", "Number of keys locked by transactions");
+    describe_gauge!("atoll_storage_refuses_writes", "1 if the store is rejecting writes");
+    describe_gauge!("atoll_transactions_open", "Number of open transactions");
     while let Some(store) = store.upgrade() {
         let open = open_transactions();
         gauge!("atoll_transactions_open").set(open as f64);
-        // Reads directories.
+        // Sampling reads directories, which blocks.
         let _ = tokio::task::spawn_blocking(move || sample(&store)).await;
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
@@ -42,12 +42,13 @@ fn sample(store: &Store) {
     gauge!("atoll_storage_refuses_writes").set(f64::from(u8::from(refuses_writes)));
 }
 
-/// The estimated sizes of the tables. This does not wait for other nodes or databases: it uses their last estimates.
+/// Returns the estimated table sizes. Uses the last known estimates, and does not wait for other nodes or external
+/// databases.
 pub fn tables(cluster: &dyn Cluster) -> Vec<TableMetrics> {
     let catalog = cluster.catalog();
     let lost = |table: &Table| table.fragments.iter().filter(|fragment| fragment.lost).count();
     let mut tables: Vec<_> = catalog.tables.values().collect();
-    // The limit must not hide a table from the alert.
+    // List tables with lost fragments first, so that the limit cannot hide them from the alert.
     tables.sort_by_key(|table| lost(table) == 0);
     let tables = tables.into_iter().take(MAX_TABLES).map(|table| {
         let sizes = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id));

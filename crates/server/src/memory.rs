@@ -1,7 +1,7 @@
-//! Detects the memory that this process may use, and derives the default sizes of its caches from it.
+//! Detects the memory available to this process, and derives the default cache sizes from it.
 //!
-//! Invariant: a size that is configured is used as it is. The available memory is the smallest of the machine's memory
-//! and the limits of this process's cgroup and of all its ancestors.
+//! Invariant: a configured size is used unchanged. The available memory is the minimum of the machine's memory and the
+//! limits of this process's cgroup and all its ancestors.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use crate::config::ServeConfig;
 use crate::units::ByteSize;
 
-/// The memory that is assumed on a system that reports none.
+/// The memory size assumed if the system reports none.
 const FALLBACK: ByteSize = ByteSize::mib(2048);
 
 /// The memory sizes that a server runs with.
@@ -27,7 +27,7 @@ pub struct MemorySizes {
 }
 
 impl MemorySizes {
-    /// The configured sizes, and defaults for the others. The defaults leave nearly half of the memory for
+    /// Returns the configured sizes, with defaults for the rest. The defaults leave nearly half of the memory for
     /// transactions, connections and the operating system's page cache.
     pub fn of(config: &ServeConfig) -> MemorySizes {
         let total = config.limits.total_memory.unwrap_or_else(available);
@@ -41,7 +41,7 @@ impl MemorySizes {
     }
 }
 
-/// The `total_memory` of each of `servers` servers that this process starts together.
+/// Returns the `total_memory` for each of `servers` servers that this process starts together.
 pub fn share(servers: u16) -> ByteSize {
     let configured = std::env::var("ATOLL_LIMITS_TOTAL_MEMORY").ok().and_then(|size| size.parse::<ByteSize>().ok());
     ByteSize(configured.unwrap_or_else(available).0 / u64::from(servers.max(1)))
@@ -62,7 +62,7 @@ fn detect(root: &Path) -> Option<u64> {
     limits.filter(|bytes| *bytes < 1 << 62).chain(machine).min()
 }
 
-/// The lowest limit that applies to this process in one mounted hierarchy. `mount` is a line of `mountinfo`.
+/// Returns the lowest limit that applies to this process in one mounted hierarchy. `mount` is a line of `mountinfo`.
 fn cgroup_limit(root: &Path, mount: &str, cgroups: &str) -> Option<u64> {
     let has_memory = |controllers: &str| controllers.split(',').any(|name| name == "memory");
     let (location, file_system) = mount.split_once(" - ")?;
@@ -94,7 +94,7 @@ fn cgroup_limit(root: &Path, mount: &str, cgroups: &str) -> Option<u64> {
     limits.flatten().min()
 }
 
-/// The content of a file, or nothing if it cannot be read.
+/// Returns a file's content, or an empty string if it cannot be read.
 fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }

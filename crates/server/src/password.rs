@@ -1,6 +1,6 @@
-//! The first password. Nobody gets in from beyond loopback without one, so a server in a container is given it by a file.
+//! The initial password. Remote clients cannot connect without one, so a server in a container reads it from a file.
 //!
-//! Invariant: where anybody has a password, nothing is changed.
+//! Invariant: nothing is changed if any role already has a password.
 
 use std::time::Duration;
 
@@ -11,25 +11,24 @@ use tokio::sync::watch;
 
 use crate::text_file;
 
-/// After how long it is tried again.
+/// The delay between attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The user who gets it.
+/// The user whose password is set.
 const USER: &str = "atoll";
 
-/// The password in a file: its first line.
+/// Returns the password in a file's content, which is its first line.
 ///
 /// # Errors
-/// `InvalidParameterValue`: there is none. `InvalidEncoding`: the file is not valid text.
+/// `InvalidParameterValue` if the first line is empty, or `InvalidEncoding` if the file is not valid text.
 pub fn in_file(bytes: &[u8]) -> Result<String> {
     let text = text_file::decode(bytes).map_err(|e| Error::new(ErrorKind::InvalidEncoding, e.to_string()))?;
     let line = text.lines().next().filter(|line| !line.is_empty());
-    let none =
-        || Error::new(ErrorKind::InvalidParameterValue, "the file of the first password has none in its first line");
+    let none = || Error::new(ErrorKind::InvalidParameterValue, "first line of the password file is empty");
     line.map(str::to_owned).ok_or_else(none)
 }
 
-/// Sets the first password in the background, if there is one. The result is true until that is done.
+/// Sets the initial password in the background, if one is given. The returned channel holds true until that is done.
 pub fn set_in_background(database: watch::Receiver<Availability>, password: Option<String>) -> watch::Receiver<bool> {
     let (pending, is_pending) = watch::channel(password.is_some());
     if let Some(password) = password {
@@ -41,21 +40,21 @@ pub fn set_in_background(database: watch::Receiver<Availability>, password: Opti
     is_pending
 }
 
-/// Gives the user `atoll` this password as soon as the database can be used, if nobody has one then.
+/// Sets the password of the user `atoll` as soon as the database is available, unless a role already has one.
 async fn give(mut database: watch::Receiver<Availability>, password: String) {
     let mut is_told = false;
     loop {
-        // An error means that this process ends.
+        // An error means that the process is shutting down.
         let Ok(database) = database.wait_for(Result::is_ok).await.map(|database| database.clone()) else { return };
         let Ok(database) = database else { continue };
         if database.has_password() {
             return;
         }
         match set(&*database, &password).await {
-            Ok(()) => return tracing::info!("the user {USER} has the password of password_file now"),
+            Ok(()) => return tracing::info!("set the password of user {USER} from password_file"),
             Err(error) if !is_told => {
                 is_told = true;
-                tracing::warn!(%error, "the first password cannot be set yet; trying again");
+                tracing::warn!(%error, "could not set the initial password; retrying");
             }
             Err(_) => {}
         }

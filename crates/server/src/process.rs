@@ -1,20 +1,20 @@
-//! What the process takes of the machine, under the names that Prometheus' own clients have for it.
+//! The process's resource usage, under the metric names that Prometheus client libraries use.
 
 use metrics::{Unit, describe_gauge, gauge};
 use nix::time::{ClockId, clock_gettime};
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How often it is looked at.
+/// The sampling interval.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Keeps the gauges up to date for as long as the process lives. What a system does not tell has none.
+/// Updates the gauges for the lifetime of the process. Values that the system does not provide are omitted.
 pub async fn watch() {
-    describe_gauge!("process_cpu_seconds_total", Unit::Seconds, "Processor time that was used");
-    describe_gauge!("process_resident_memory_bytes", Unit::Bytes, "Memory that is in use");
-    describe_gauge!("process_open_fds", "Files and connections that are open");
-    describe_gauge!("process_max_fds", "Files and connections that may be open");
-    describe_gauge!("process_start_time_seconds", Unit::Seconds, "When it began, since 1970");
+    describe_gauge!("process_cpu_seconds_total", Unit::Seconds, "Total CPU time used");
+    describe_gauge!("process_resident_memory_bytes", Unit::Bytes, "Resident memory size");
+    describe_gauge!("process_open_fds", "Number of open file descriptors");
+    describe_gauge!("process_max_fds", "Maximum number of open file descriptors");
+    describe_gauge!("process_start_time_seconds", Unit::Seconds, "Start time of the process since the Unix epoch");
     if let Ok(now) = SystemTime::now().duration_since(UNIX_EPOCH) {
         gauge!("process_start_time_seconds").set(now.as_secs_f64());
     }
@@ -37,7 +37,7 @@ pub async fn watch() {
     }
 }
 
-/// The number behind a name at the beginning of a line.
+/// Returns the number that follows `name` at the start of a line.
 fn number(text: &str, name: &str) -> Option<f64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()

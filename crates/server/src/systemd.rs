@@ -1,7 +1,7 @@
-//! Notifications to systemd for a service of `Type=notify`. Without `NOTIFY_SOCKET`, nothing is sent.
+//! Notifications to systemd for a service of `Type=notify`. Nothing is sent without `NOTIFY_SOCKET`.
 //!
 //! Invariant: a server is ready as soon as it has recovered its data and opened its listeners. Readiness does not wait
-//! for other nodes, because operators start those one after the other. The status line says what a node waits for.
+//! for other nodes, because operators start them one at a time. The status line shows what a node is waiting for.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -15,10 +15,10 @@ use tokio::sync::watch;
 /// report its own state as that of the service.
 pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
-/// The time for closing the store and flushing the log after the grace period.
+/// The time allowed for closing the store and flushing the log after the grace period.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 
-/// Reports that the server has begun to start.
+/// Reports that the server is starting.
 pub fn starting() {
     notify(&[NotifyState::Status("Starting: opening and recovering the data directory")]);
 }
@@ -45,7 +45,7 @@ pub fn stopping(grace: Duration) {
     notify(&[NotifyState::Stopping, NotifyState::Status("Stopping"), NotifyState::Custom(&extension)]);
 }
 
-/// The line that `systemctl status` shows for a running server.
+/// Returns the line that `systemctl status` shows for a running server.
 fn status(sql_addr: SocketAddr, availability: &Availability) -> String {
     match availability {
         Ok(_) => format!("Accepting connections at {sql_addr}"),

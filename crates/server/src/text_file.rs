@@ -1,7 +1,8 @@
-//! Decodes text files as editors save them: UTF-8 with or without a byte order mark, or UTF-16 in either byte order.
+//! Decodes text files in the encodings that editors use: UTF-8 with or without a byte order mark, and UTF-16 in either
+//! byte order.
 //!
 //! Invariants: invalid bytes are never replaced. A stream is decoded in constant memory and without waiting for more
-//! than its first character, so a script on a pipe runs as it arrives. Line endings are left to the parsers.
+//! than its first character, so a piped script runs as it arrives. Line endings are left to the parsers.
 
 use std::fs;
 use std::io::{self, BufRead, Cursor, Read};
@@ -55,7 +56,7 @@ pub fn reader<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 
     }))
 }
 
-/// The error for a line that is not valid UTF-8.
+/// Returns the error for a line that is not valid UTF-8.
 pub fn invalid_utf8(line: usize) -> io::Error {
     invalid(&format!("line {line} is not valid UTF-8"))
 }
@@ -80,7 +81,7 @@ struct Utf16Reader<R> {
     state: State,
 }
 
-/// What follows the decoded text.
+/// The state of the input after the decoded text.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Open,

@@ -1,6 +1,6 @@
-//! Sizes, durations and addresses as people write them (`64 MiB`, `30s`), typed.
+//! Types for sizes, durations and addresses in human-readable form (`64 MiB`, `30s`).
 //!
-//! Invariant: what is printed parses back to the same value, so that the example configuration is the defaults.
+//! Invariant: a printed value parses back to the same value, so the example configuration equals the defaults.
 
 use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -20,12 +20,12 @@ pub struct ByteSize(pub u64);
 const SIZE_UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 impl ByteSize {
-    /// `n` mebibytes.
+    /// Returns a size of `n` mebibytes.
     pub const fn mib(n: u64) -> Self {
         Self(n << 20)
     }
 
-    /// The size in bytes, saturating at the platform's `usize`.
+    /// Returns the size in bytes, saturating at `usize::MAX`.
     pub fn as_usize(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
@@ -49,7 +49,7 @@ impl FromStr for ByteSize {
         let (number, unit) = split_number(s);
         let number: u64 = number
             .parse()
-            .map_err(|_| format!("`{s}` is not a size: write a whole number and a unit, such as `64 MiB`"))?;
+            .map_err(|_| format!("invalid size `{s}`: expected a whole number and a unit, such as `64 MiB`"))?;
         let factor = match unit.to_ascii_lowercase().as_str() {
             "" | "b" => 1,
             "k" | "kb" | "kib" => 1 << 10,
@@ -64,12 +64,12 @@ impl FromStr for ByteSize {
     }
 }
 
-/// A length of time: `250ms`, `30s`, `5min`, `1h`.
+/// A duration: `250ms`, `30s`, `5min`, `1h`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(pub Duration);
 
 impl Span {
-    /// `n` seconds.
+    /// Returns a duration of `n` seconds.
     pub const fn seconds(n: u64) -> Self {
         Self(Duration::from_secs(n))
     }
@@ -89,7 +89,7 @@ impl FromStr for Span {
         let (number, unit) = split_number(s);
         let number: u64 = number
             .parse()
-            .map_err(|_| format!("`{s}` is not a duration: write a whole number and a unit, such as `30s`"))?;
+            .map_err(|_| format!("invalid duration `{s}`: expected a whole number and a unit, such as `30s`"))?;
         let ms: u64 = match unit {
             "ms" => 1,
             "s" => 1000,
@@ -108,17 +108,17 @@ impl FromStr for Span {
     }
 }
 
-/// Addresses at which a server listens, one at least: `127.0.0.1:8080`, or several with commas between them.
+/// One or more comma-separated listen addresses, such as `127.0.0.1:8080`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses(Vec<SocketAddr>);
 
 impl Addresses {
-    /// All, in the order in which they were given.
+    /// Returns all addresses in the order given.
     pub fn all(&self) -> &[SocketAddr] {
         &self.0
     }
 
-    /// The first one.
+    /// Returns the first address.
     pub fn first(&self) -> SocketAddr {
         self.0[0]
     }
@@ -156,7 +156,7 @@ impl FromStr for Addresses {
 pub struct HostPort(String);
 
 impl HostPort {
-    /// The address to listen on. For a host name, that is its first IPv4 address if it has one. The lookup blocks.
+    /// Resolves the address to listen on, preferring IPv4. The lookup blocks.
     pub fn resolve(&self) -> Result<SocketAddr, String> {
         let found = self.0.to_socket_addrs().map_err(|error| format!("could not resolve `{self}`: {error}"))?;
         found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("could not resolve `{self}`: it has no address"))
@@ -183,7 +183,8 @@ impl FromStr for HostPort {
         if let Ok(address) = s.parse::<SocketAddr>() {
             return Ok(address.into());
         }
-        // A name needs a letter: the resolver would take a mistyped IP address such as `10.0.1` for another one.
+        // A host name must contain a letter. Otherwise the resolver would read a mistyped IP address such as `10.0.1`
+        // as a different one.
         let is_name = |host: &str| {
             host.contains(|c: char| c.is_ascii_alphabetic())
                 && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
@@ -200,7 +201,7 @@ pub fn resolve(text: &str) -> Result<SocketAddr, String> {
     text.parse::<HostPort>()?.resolve()
 }
 
-/// Does the same as [`resolve`] for a setting in a file.
+/// Like [`resolve`], for a setting in a file.
 pub fn deserialize_resolved<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
     HostPort::deserialize(deserializer)?.resolve().map_err(de::Error::custom)
 }
@@ -242,8 +243,8 @@ macro_rules! as_text {
 }
 
 as_text!(ByteSize, "a size such as \"64 MiB\"", |n| Ok::<_, String>(ByteSize(n)));
-as_text!(Addresses, "an address such as \"127.0.0.1:8080\"", |_| Err("an address has a host and a port"));
-as_text!(HostPort, "an address such as \"127.0.0.1:8080\"", |_| Err("an address has a host and a port"));
+as_text!(Addresses, "an address such as \"127.0.0.1:8080\"", |_| Err("an address must have a host and a port"));
+as_text!(HostPort, "an address such as \"127.0.0.1:8080\"", |_| Err("an address must have a host and a port"));
 as_text!(Span, "a duration such as \"30s\"", |n: u64| n.to_string().parse::<Span>());
 
 #[cfg(test)]

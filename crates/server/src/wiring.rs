@@ -1,4 +1,4 @@
-//! The one place that names concrete backends: it builds a server from its configuration.
+//! Builds a server from its configuration. This is the only module that names concrete backends.
 
 use nix::sys::stat::Mode;
 use std::net::SocketAddr;
@@ -25,21 +25,21 @@ use crate::gauges::{self, TransactionCounter};
 use crate::memory::MemorySizes;
 use crate::{cluster, password, process};
 
-/// All embedded sites of this process commit as one.
+/// The participant ID of this process's embedded sites, which commit as one.
 const LOCAL: ParticipantId = ParticipantId(0);
 
-/// Why a server did not start.
+/// An error in starting a server.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Storage, catalog or addresses.
+    /// An error from the storage, the catalog or the listeners.
     #[error("{}{}", .0.message(), .0.hint_text().map(|h| format!("\nHINT: {h}")).unwrap_or_default())]
     Engine(#[from] Error),
-    /// A file with a certificate, key or password.
+    /// An error in a certificate, key or password file.
     #[error("{path}: {source}")]
     File {
         /// The file.
         path: String,
-        /// Why it was refused.
+        /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
 }
@@ -51,9 +51,9 @@ pub struct RunningServer {
     store: Arc<Store>,
 }
 
-/// What runs behind the entrances.
+/// The backend behind the listeners.
 enum Runs {
-    /// A database by itself.
+    /// A standalone server.
     Alone(Arc<Node>),
     /// A node of a cluster.
     Member(cluster::Member),
@@ -72,27 +72,27 @@ impl Runs {
 }
 
 impl RunningServer {
-    /// The address that PostgreSQL clients connect to, with the port that was really taken.
+    /// Returns the bound address for PostgreSQL clients.
     pub fn sql_addr(&self) -> SocketAddr {
         self.front.sql_addr()
     }
 
-    /// The first address that HTTP clients connect to, with the port that was really taken.
+    /// Returns the first bound address for HTTP clients.
     pub fn http_addr(&self) -> SocketAddr {
         self.front.http_addr()
     }
 
-    /// All of them.
+    /// Returns all bound addresses for HTTP clients.
     pub fn http_addrs(&self) -> &[SocketAddr] {
         self.front.http_addrs()
     }
 
-    /// True if this is a node that has opened its listeners, but still waits to become a member of a cluster.
+    /// Returns true if this node has opened its listeners but is still waiting to join a cluster.
     pub fn is_waiting(&self) -> bool {
         matches!(&self.runs, Runs::Member(member) if member.is_waiting())
     }
 
-    /// Returns when the server no longer [waits](Self::is_waiting), or with the reason why it cannot start.
+    /// Returns when the server is no longer [waiting](Self::is_waiting), or fails if it cannot start.
     pub async fn until_started(&mut self) -> Result<(), StartError> {
         if let Runs::Member(member) = &mut self.runs {
             member.until_started().await?;
@@ -100,12 +100,12 @@ impl RunningServer {
         Ok(())
     }
 
-    /// Whether the server runs statements, or why it does not.
+    /// Returns a watch on whether the server accepts statements, and if not, why.
     pub fn availability(&self) -> watch::Receiver<Availability> {
         self.front.availability()
     }
 
-    /// Stops accepting connections, lets running statements end, and closes the storage.
+    /// Stops accepting connections, lets running statements finish, and closes the storage.
     pub async fn shutdown(self) {
         if let Runs::Member(member) = &self.runs {
             member.resign().await;
@@ -116,18 +116,19 @@ impl RunningServer {
         match self.runs {
             Runs::Alone(node) => {
                 if let Err(error) = node.close().await {
-                    tracing::warn!(%error, "settling the node's state failed; nothing that was acknowledged is lost");
+                    tracing::warn!(%error, "could not close the node cleanly; no acknowledged commit is lost");
                 }
             }
             Runs::Member(member) => member.shutdown().await,
         }
         if let Err(error) = self.store.close() {
-            tracing::warn!(%error, "closing the storage failed; nothing that was acknowledged is lost");
+            tracing::warn!(%error, "could not close the storage; no acknowledged commit is lost");
         }
     }
 }
 
-/// Opens sites: over this process's store, or over a network. The number is the identity of the data directory.
+/// The `Environment` of a standalone server, which opens embedded and external sites. The number is the identity of the
+/// data directory.
 struct Sites(Arc<EmbeddedEngine>, Arc<Replicator>, u64);
 
 impl Environment for Sites {
@@ -148,7 +149,7 @@ impl Environment for Sites {
     }
 }
 
-/// What `/status` says of sites.
+/// Returns the `sites` section of `/status`.
 pub fn sites(catalog: &Catalog) -> Vec<serde_json::Value> {
     let shown = |site: &Arc<SiteDefinition>| {
         let has_copies = |table: &&Arc<Table>| table.fragments.iter().any(|f| f.replicas.contains(&site.id));
@@ -164,14 +165,14 @@ pub fn sites(catalog: &Catalog) -> Vec<serde_json::Value> {
     catalog.sites.values().chain(catalog.services.values()).map(shown).collect()
 }
 
-/// What a database by itself is to HTTP clients.
-struct Alone {
+/// The `Process` implementation of a standalone server.
+struct StandaloneProcess {
     node: Arc<Node>,
     clock: Clock,
 }
 
 #[dyn_async]
-impl Process for Alone {
+impl Process for StandaloneProcess {
     async fn status(&self) -> serde_json::Value {
         let catalog = self.node.catalog();
         serde_json::json!({
@@ -200,9 +201,9 @@ impl Process for Alone {
     }
 }
 
-/// Starts a server: a database by itself, or a node of a cluster if it has a number.
+/// Starts a standalone server, or a cluster node if `node_id` is set.
 pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
-    // Whatever a server writes is for it alone.
+    // Files that the server creates must be private to its user.
     nix::sys::stat::umask(Mode::S_IRWXG | Mode::S_IRWXO);
     atoll_front::begin_counting();
     tokio::spawn(process::watch());
@@ -222,12 +223,12 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
             let database = atoll_front::always(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
             let (first, front) = (first_password(config)?, front(config)?);
             let password_pending = password::set_in_background(database.clone(), first);
-            let process = Arc::new(Alone { node: node.clone(), clock: Clock::new(store.clone()) });
+            let process = Arc::new(StandaloneProcess { node: node.clone(), clock: Clock::new(store.clone()) });
             let front = atoll_front::serve(FrontConfig { password_pending, ..front }, database, process).await?;
             (Runs::Alone(node), front)
         }
     };
-    // Ends by itself when the server is gone.
+    // The task ends when the store is dropped.
     tokio::spawn(gauges::keep(Arc::downgrade(&store), runs.transaction_counter()));
     Ok(RunningServer { front, runs, store })
 }
@@ -242,11 +243,11 @@ async fn open_store(config: &ServeConfig) -> Result<Arc<Store>, StartError> {
     let data = config.data.clone();
     let store = tokio::task::spawn_blocking(move || Store::open(data, options))
         .await
-        .map_err(|e| Error::internal(format!("opening the store: {e}")))??;
+        .map_err(|e| Error::internal(format!("could not open the store: {e}")))??;
     Ok(Arc::new(store))
 }
 
-/// Where this process works on queries.
+/// Creates the query workspace for this process.
 pub fn workspace(config: &ServeConfig) -> atoll_model::Result<Workspace> {
     Workspace::new(WorkspaceOptions {
         memory_limit: MemorySizes::of(config).queries.as_usize(),
@@ -256,7 +257,7 @@ pub fn workspace(config: &ServeConfig) -> atoll_model::Result<Workspace> {
     })
 }
 
-/// What sessions are opened at, over a node. It works by itself as well.
+/// Creates the SQL engine for a node, and starts its background jobs.
 pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeConfig) -> SqlEngine {
     let options = EngineOptions {
         lock_timeout: config.lock_timeout.0,
@@ -271,7 +272,7 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
     engine
 }
 
-/// What the entrances are told.
+/// Returns the configuration of the listeners.
 pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
     Ok(FrontConfig {
         sql_addr: config.sql_addr,
@@ -288,7 +289,7 @@ pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
     })
 }
 
-/// What the user `atoll` is given for a password, if nobody has any.
+/// Returns the initial password for the user `atoll`, if `password_file` is set.
 pub fn first_password(config: &ServeConfig) -> Result<Option<String>, StartError> {
     let Some(path) = &config.password_file else { return Ok(None) };
     password::in_file(&read(path)?)
@@ -296,7 +297,7 @@ pub fn first_password(config: &ServeConfig) -> Result<Option<String>, StartError
         .map_err(|e| StartError::File { path: path.display().to_string(), source: e.message().into() })
 }
 
-/// What this node shows to others, if the cluster has certificates.
+/// Returns this node's TLS identity for connections between nodes, if certificates are configured.
 pub fn peer_tls(config: &ServeConfig) -> Result<Option<PeerTls>, StartError> {
     let cluster = &config.cluster;
     let (Some(ca), Some(cert), Some(key)) = (&cluster.ca, &cluster.cert, &cluster.key) else { return Ok(None) };

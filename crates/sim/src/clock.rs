@@ -1,22 +1,23 @@
-//! A node's clock: it starts anywhere, runs too fast or too slow, and never goes back while the process lives.
+//! A simulated node clock. It starts at an arbitrary value, runs fast or slow, and is monotonic for the life of the
+//! process.
 
 use crate::{Moment, Rng};
 use atoll_protocol::Time;
 
 const MILLION: u128 = 1_000_000;
 
-/// The clock of one run of a process.
+/// The clock of one incarnation of a process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalClock {
-    /// What it showed when the process started, in milliseconds.
+    /// The clock's value at process start, in milliseconds.
     base: u64,
     started: Moment,
-    /// Its microseconds in a million of the world's.
+    /// The number of local microseconds per million simulated microseconds.
     rate: u64,
 }
 
 impl LocalClock {
-    /// A clock that starts now, and runs apart by so many parts in a million at most.
+    /// Creates a clock that starts at `now` and drifts by at most `drift` parts per million.
     pub(crate) fn start(now: Moment, drift: u64, rng: &mut Rng) -> LocalClock {
         let drift = drift.min(900_000);
         LocalClock {
@@ -26,13 +27,13 @@ impl LocalClock {
         }
     }
 
-    /// What it shows.
+    /// Returns the local time at simulation time `now`.
     pub(crate) fn read(&self, now: Moment) -> Time {
         let passed = u128::from(now.0.saturating_sub(self.started.0)) * u128::from(self.rate) / MILLION / 1000;
         Time(self.base.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX)))
     }
 
-    /// The first moment at which it shows that.
+    /// Returns the earliest simulation time at which the clock shows `time`.
     pub(crate) fn when(&self, time: Time) -> Moment {
         let ahead = u128::from(time.0.saturating_sub(self.base)) * 1000 * MILLION;
         let passed = ahead.div_ceil(u128::from(self.rate));

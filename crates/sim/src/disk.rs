@@ -1,18 +1,19 @@
-//! A node's disk: records under names, of which a crash takes those that were not synced.
+//! A simulated disk that stores named records. A crash may lose the records that were not synced.
 //!
-//! A record is written as a whole (what is torn is recognised by a checksum, and counts as not written). A sync makes durable what was written
-//! before it *began*, when it *ends*. In a crash each write that is not durable survives or is lost by chance, whatever the others did. What
-//! a failed sync covered may be lost even if a later sync succeeds, as with Linux's page cache (Rebello et al., *Can Applications Recover from
-//! fsync Failures?*, USENIX ATC 2020), until it is written anew.
+//! Records are written atomically: a torn record would fail its checksum and count as unwritten. When a sync
+//! *completes*, the writes made before it *started* are durable. In a crash, each unsynced write independently survives
+//! or is lost at random. A write covered by a failed sync may be lost even after a later sync succeeds, unless it is
+//! rewritten. This models the Linux page cache (Rebello et al., *Can Applications Recover from fsync Failures?*, USENIX
+//! ATC 2020).
 
 use crate::Rng;
 use std::collections::BTreeMap;
 
-/// A disk.
+/// A simulated disk.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     durable: BTreeMap<String, Vec<u8>>,
-    /// In the order in which they were made.
+    /// The writes that are not durable yet, oldest first.
     unsynced: Vec<Write>,
     writes: u64,
 }
@@ -22,12 +23,13 @@ struct Write {
     number: u64,
     name: String,
     bytes: Vec<u8>,
-    /// A sync of it has failed.
+    /// True if a sync that covered this write failed.
     doubtful: bool,
 }
 
 impl Disk {
-    /// What was last written under this name, durable or not. A process that starts finds only what has survived.
+    /// Returns the last record written under `name`, whether or not it is durable. After a crash, only the surviving
+    /// records are visible.
     pub fn read(&self, name: &str) -> Option<&[u8]> {
         let unsynced = self.unsynced.iter().rev().find(|write| write.name == name).map(|write| &write.bytes);
         unsynced.or_else(|| self.durable.get(name)).map(Vec::as_slice)
@@ -38,35 +40,35 @@ impl Disk {
         self.unsynced.push(Write { number: self.writes, name, bytes, doubtful: false });
     }
 
-    /// The last write that a sync covers if it begins now.
+    /// Returns the number of the last write, which a sync that starts now would cover.
     pub(crate) fn last_write(&self) -> u64 {
         self.writes
     }
 
-    /// Whether a crash can take anything.
+    /// Returns true if a crash could lose a write.
     pub(crate) fn has_unsynced(&self) -> bool {
         !self.unsynced.is_empty()
     }
 
-    /// A sync has ended.
+    /// Completes a sync of the writes up to number `through`.
     pub(crate) fn synced(&mut self, through: u64) {
         for write in std::mem::take(&mut self.unsynced) {
             if write.number > through || write.doubtful {
                 self.unsynced.push(write);
             } else {
-                // What is older under this name is of no more account.
+                // This write supersedes older ones with the same name.
                 self.unsynced.retain(|older| older.name != write.name);
                 self.durable.insert(write.name, write.bytes);
             }
         }
     }
 
-    /// A sync has failed.
+    /// Fails a sync of the writes up to number `through`.
     pub(crate) fn sync_failed(&mut self, through: u64) {
         self.unsynced.iter_mut().filter(|write| write.number <= through).for_each(|write| write.doubtful = true);
     }
 
-    /// The power fails.
+    /// Simulates a power failure.
     pub(crate) fn crash(&mut self, rng: &mut Rng) {
         for write in std::mem::take(&mut self.unsynced) {
             if rng.chance(500) {
@@ -85,7 +87,7 @@ mod tests {
         disk.write(name.into(), vec![value]);
     }
 
-    /// What crashes can leave under a name.
+    /// Returns the values that a record can have after a crash.
     fn after_crashes(disk: &Disk, name: &str) -> BTreeSet<Option<u8>> {
         let crash = |seed| {
             let mut disk = disk.clone();
@@ -99,7 +101,7 @@ mod tests {
     fn a_crash_takes_what_was_not_synced_or_not() {
         let mut disk = Disk::default();
         write(&mut disk, "a", 1);
-        assert_eq!(disk.read("a"), Some(&[1][..]), "what is written can be read");
+        assert_eq!(disk.read("a"), Some(&[1][..]), "an unsynced write should be readable");
         assert_eq!(after_crashes(&disk, "a"), [None, Some(1)].into());
         disk.synced(disk.last_write());
         assert_eq!(after_crashes(&disk, "a"), [Some(1)].into());
@@ -127,6 +129,6 @@ mod tests {
         assert_eq!(after_crashes(&disk, "a"), [None, Some(1)].into());
         write(&mut disk, "a", 2);
         disk.synced(disk.last_write());
-        assert_eq!(after_crashes(&disk, "a"), [Some(2)].into(), "the doubtful one does not come back");
+        assert_eq!(after_crashes(&disk, "a"), [Some(2)].into(), "the write from the failed sync should not reappear");
     }
 }

@@ -1,23 +1,23 @@
-//! What goes wrong in a world, how often and for how long.
+//! Fault configuration: the kinds of faults, their frequency and their duration.
 
 use crate::Rng;
 use crate::moment::micros;
 use crate::network::{Weather, between};
 use std::time::Duration;
 
-/// A kind of trouble that comes again and again, at one node or link at a time.
+/// The schedule of a recurring fault that affects one node or link at a time.
 #[derive(Clone, Copy, Debug)]
 pub struct Often {
-    /// The mean time between two.
+    /// The mean time between occurrences.
     pub every: Duration,
-    /// The least time that it lasts.
+    /// The minimum duration.
     pub least: Duration,
-    /// The most.
+    /// The maximum duration.
     pub most: Duration,
 }
 
 impl Often {
-    /// How long until the next one: never the same twice, and half of `every` as likely as three halves.
+    /// Returns the time until the next occurrence, uniformly distributed between zero and twice `every`.
     pub(crate) fn pause(&self, rng: &mut Rng) -> Duration {
         Duration::from_micros(rng.between(0, micros(self.every).saturating_mul(2)))
     }
@@ -27,29 +27,29 @@ impl Often {
     }
 }
 
-/// What goes wrong.
+/// The faults to inject.
 #[derive(Clone, Copy, Debug)]
 pub struct Faults {
-    /// What the network does to messages.
+    /// Message delay, loss and duplication.
     pub weather: Weather,
-    /// Nodes crash, lose what was not synced, and start again.
+    /// Nodes crash, lose unsynced writes and restart.
     pub crashes: Option<Often>,
-    /// Processes stand still, and go on as if nothing had been.
+    /// Processes pause and later resume.
     pub pauses: Option<Often>,
-    /// Some links are cut: a node's links in one direction or both, or one.
+    /// Links are cut: either a single link, or all links of a node in one or both directions.
     pub cuts: Option<Often>,
-    /// The least time that a sync takes.
+    /// The minimum duration of a sync.
     pub sync_fastest: Duration,
-    /// The most.
+    /// The maximum duration of a sync.
     pub sync_slowest: Duration,
-    /// The chance, per mille, that a sync fails.
+    /// The probability that a sync fails, in thousandths.
     pub sync_failures: usize,
-    /// Clocks run apart by so many parts in a million.
+    /// The maximum clock drift, in parts per million.
     pub drift: u64,
 }
 
 impl Faults {
-    /// None: a local network, disks that sync within a few milliseconds, good clocks.
+    /// Returns a fault-free configuration: a local network, syncs of a few milliseconds and accurate clocks.
     pub fn none() -> Faults {
         Faults {
             weather: Weather::fair(),
@@ -63,12 +63,12 @@ impl Faults {
         }
     }
 
-    /// Some or all of everything, drawn anew for every run: with everything at once, all the time, little else would happen.
+    /// Returns a random subset of the faults. If all were active in every run, the system would make little progress.
     pub fn drawn(rng: &mut Rng) -> Faults {
         let some = |most: usize, rng: &mut Rng| if rng.chance(500) { rng.below(most + 1) } else { 0 };
         let often = |rng: &mut Rng| {
             rng.chance(700).then(|| Often {
-                // As often in tens of milliseconds as in hundreds.
+                // Use a logarithmic scale, so that tens of milliseconds are as likely as hundreds.
                 every: Duration::from_millis(20 << rng.below(6)),
                 least: Duration::from_millis(1),
                 most: Duration::from_millis(rng.between(5, 600)),
@@ -93,7 +93,7 @@ impl Faults {
         }
     }
 
-    /// What is left of them when all is well again.
+    /// Returns the configuration that remains after healing.
     pub(crate) fn healed(self) -> Faults {
         Faults { crashes: None, pauses: None, cuts: None, sync_failures: 0, ..self }
     }

@@ -1,17 +1,22 @@
-//! A deterministic world: processes, a network, disks, clocks and faults, all from one seed.
+//! A deterministic simulator for processes, a network, disks, clocks and faults, all driven by one seed.
 //!
-//! The state machines of `atoll-protocol` do no I/O, so here they run for thousands of virtual seconds per minute, through loss, delay, copies,
-//! reordering, one-way cuts, crashes that lose what was not synced, failed syncs, pauses, and clocks that run apart. The way of
-//! simulation testing that FoundationDB made known (Zhou et al., *FoundationDB: A Distributed Unbundled Transactional Key Value Store*, SIGMOD 2021).
+//! The state machines of `atoll-protocol` do no I/O, so they can run here for thousands of virtual seconds per minute.
+//! The simulator injects message loss, delay, duplication and reordering, one-way partitions, crashes that lose
+//! unsynced writes, failed syncs, pauses and clock drift. This is the style of simulation testing popularized by
+//! FoundationDB (Zhou et al., *FoundationDB: A Distributed Unbundled Transactional Key Value Store*, SIGMOD 2021).
 //!
-//! * [`Process`] is what can live at a node: it starts from its disk, takes events, and asks for effects. [`timestamp`] is one.
-//! * [`World`] runs processes, one event at a time. [`Faults`] say what goes wrong and how often; [`World::heal`] ends that.
-//! * [`history`] holds the checks of what clients saw.
-//! * [`explore`] runs a test over seeds: those that failed once, then fresh ones until time is up. A failing seed is printed with the command
-//!   that replays it and tells what happens. With [`Rng`] it also serves the tests of `atoll-protocol`, which have small worlds of their own.
+//! * A [`Process`] runs on a node. It starts from its disk, receives events and returns effects. [`timestamp`] contains
+//!   an implementation.
+//! * [`World`] runs the processes one event at a time. [`Faults`] configures the kinds and frequency of faults, and
+//!   [`World::heal`] stops them.
+//! * [`history`] checks the histories that clients observed.
+//! * [`explore`] runs a test over many seeds: first the known regressions, then new seeds until the time budget is
+//!   used. A failing seed is printed with a command that replays and traces it. The tests of `atoll-protocol` use it
+//!   and [`Rng`] for their own small simulations.
 //!
-//! Invariant: a run depends on its seed alone. Nothing here reads a clock or draws a random number but from the world's generator, and nothing
-//! iterates over a container without an order. (Only [`explore`] looks at the clock, to know when to stop, and draws the first of its seeds.)
+//! Invariant: a run depends only on its seed. The simulator never reads a real clock, takes all randomness from its own
+//! generator, and never iterates over an unordered container. The only exception is [`explore`], which reads the clock
+//! to stop in time and chooses its first seed at random.
 
 mod clock;
 mod disk;

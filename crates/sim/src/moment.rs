@@ -1,10 +1,10 @@
-//! The world's own time, which no process sees.
+//! The simulator's global time, which processes cannot observe.
 
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A moment, in microseconds since the world began.
+/// A point in simulation time, in microseconds since the start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Moment(pub u64);
 
@@ -19,7 +19,7 @@ impl Add<Duration> for Moment {
 impl Sub for Moment {
     type Output = Duration;
 
-    /// The time since an earlier moment; none since a later one.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     fn sub(self, earlier: Moment) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
@@ -31,7 +31,7 @@ impl fmt::Display for Moment {
     }
 }
 
-/// A duration as moments count.
+/// Converts a duration to microseconds, saturating on overflow.
 pub(crate) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

@@ -1,7 +1,7 @@
-//! The network between nodes: what becomes of a message.
+//! The simulated network, which delays, drops and duplicates messages.
 //!
-//! Messages overtake each other as their delays have it. A link can be cut in one direction alone. A node's messages to itself always
-//! arrive, at once.
+//! Random delays reorder messages. A link can be cut in one direction only. A node's messages to itself always arrive
+//! immediately.
 
 use crate::moment::micros;
 use crate::{Moment, Rng};
@@ -9,25 +9,25 @@ use atoll_model::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What links do to messages. Chances are per mille.
+/// The behavior of network links. Probabilities are in thousandths.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
-    /// The least time that a message takes.
+    /// The minimum message delay.
     pub fastest: Duration,
-    /// The most, usually.
+    /// The maximum delay of a normal message.
     pub slowest: Duration,
-    /// The chance that it is lost.
+    /// The probability that a message is lost.
     pub loss: usize,
-    /// The chance that it arrives twice.
+    /// The probability that a message is delivered twice.
     pub copies: usize,
-    /// The chance that it takes much longer.
+    /// The probability that a message gets a long extra delay.
     pub strays: usize,
-    /// How much longer, at most.
+    /// The maximum extra delay.
     pub astray: Duration,
 }
 
 impl Weather {
-    /// A local network in which nothing goes wrong.
+    /// Returns the conditions of a healthy local network.
     pub fn fair() -> Weather {
         Weather {
             fastest: Duration::from_micros(450),
@@ -40,11 +40,11 @@ impl Weather {
     }
 }
 
-/// The network.
+/// The state of the simulated network.
 #[derive(Debug)]
 pub(crate) struct Network {
     pub(crate) weather: Weather,
-    /// By link: until when it is cut.
+    /// For each cut link, the time at which the cut ends.
     cuts: BTreeMap<(NodeId, NodeId), Moment>,
 }
 
@@ -53,7 +53,7 @@ impl Network {
         Network { weather, cuts: BTreeMap::new() }
     }
 
-    /// After how long the copies of a message arrive. None: it is lost.
+    /// Returns the delay of each delivery of a message. The list is empty if the message is lost.
     pub(crate) fn delays(&self, from: NodeId, to: NodeId, rng: &mut Rng) -> Vec<Duration> {
         if from == to {
             return vec![Duration::ZERO];
@@ -70,13 +70,13 @@ impl Network {
         if rng.chance(self.weather.strays) { usual + between(Duration::ZERO, self.weather.astray, rng) } else { usual }
     }
 
-    /// Of cuts that overlap the last end counts.
+    /// Cuts a link until the given time. If cuts overlap, the latest end applies.
     pub(crate) fn cut(&mut self, from: NodeId, to: NodeId, until: Moment) {
         let cut = self.cuts.entry((from, to)).or_default();
         *cut = until.max(*cut);
     }
 
-    /// One of its cuts has ended.
+    /// Restores a link if all its cuts have ended.
     pub(crate) fn mend(&mut self, from: NodeId, to: NodeId, now: Moment) {
         if self.cuts.get(&(from, to)).is_some_and(|until| *until <= now) {
             self.cuts.remove(&(from, to));
@@ -87,14 +87,14 @@ impl Network {
         from != to && self.cuts.contains_key(&(from, to))
     }
 
-    /// All is well from now on.
+    /// Restores all links and stops injecting message faults.
     pub(crate) fn heal(&mut self) {
         self.cuts.clear();
         self.weather = Weather { loss: 0, copies: 0, strays: 0, ..self.weather };
     }
 }
 
-/// A time between two, both included.
+/// Returns a random duration between `min` and `max`, inclusive.
 pub(crate) fn between(least: Duration, most: Duration, rng: &mut Rng) -> Duration {
     Duration::from_micros(rng.between(micros(least), micros(most)))
 }

@@ -1,31 +1,32 @@
-//! What can live at a node of the world.
+//! The interface of a simulated process.
 
 use crate::Disk;
 use atoll_model::NodeId;
 use atoll_protocol::{Incarnation, Time};
 use std::fmt::Display;
 
-/// A process: state machines, and the little that drives them.
+/// A simulated process, consisting of state machines and a thin driver.
 ///
-/// Everything that it learns comes in by [`start`](Process::start) and [`step`](Process::step), everything that it wants goes out as effects, which
-/// are carried out in order. It has no other clock than `now`, in which its node's clock is read, and no other randomness than its seed.
+/// All input arrives through [`start`](Process::start) and [`step`](Process::step). All output is returned as effects,
+/// which are executed in order. The process has no clock other than `now`, which is its node's local time, and no
+/// randomness other than its seed.
 pub trait Process: Sized {
-    /// What it is told at every start, as from a configuration file. The node does not lose it.
+    /// The configuration passed at every start. It survives crashes.
     type Settings;
-    /// What processes send each other.
+    /// The messages that processes exchange.
     type Message: Clone + Display;
-    /// What somebody at the node wants from it.
+    /// A request from a local client.
     type Command: Display;
-    /// What it tells whoever watches.
+    /// An observable output, for the test to check.
     type Report: Display;
 
-    /// Starts from what the disk holds.
+    /// Starts the process from the contents of its disk.
     fn start(boot: Boot<'_, Self::Settings>) -> (Self, Vec<EffectOf<Self>>);
 
-    /// Takes an event.
+    /// Handles an event and returns the resulting effects.
     fn step(&mut self, now: Time, event: EventOf<Self>) -> Vec<EffectOf<Self>>;
 
-    /// When [`Event::Alarm`] is due.
+    /// Returns the time at which [`Event::Alarm`] is due.
     fn wake_at(&self) -> Option<Time>;
 }
 
@@ -35,47 +36,48 @@ pub type EffectOf<P> = Effect<<P as Process>::Message, <P as Process>::Report>;
 /// The events of a process.
 pub type EventOf<P> = Event<<P as Process>::Message, <P as Process>::Command>;
 
-/// What a process finds when it starts.
+/// The environment of a process at startup.
 #[derive(Debug)]
 pub struct Boot<'a, S> {
-    /// The node's clock.
+    /// The node's local time.
     pub now: Time,
-    /// This run of the node. No number comes twice.
+    /// The node's incarnation, which is never reused.
     pub run: Incarnation,
     /// The settings.
     pub settings: &'a S,
     /// The node's disk.
     pub disk: &'a Disk,
-    /// Randomness for this run.
+    /// The random seed for this incarnation.
     pub seed: u64,
 }
 
-/// What happens to a process.
+/// An input to a process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event<M, C> {
-    /// A message has come.
+    /// A message arrived from the given node.
     Message(NodeId, M),
-    /// A message that it sent has not arrived and will not: the node there is down, and refused the connection. Often nobody says so.
+    /// A message that this process sent was not delivered, because the destination is down and refused the connection.
+    /// Not every such failure is reported.
     Refused(NodeId, M),
-    /// Somebody at the node wants something.
+    /// A local client sent a command.
     Command(C),
-    /// What was written before this sync was asked for is durable.
+    /// All writes made before this sync was requested are durable.
     Synced(u64),
-    /// It may or may not be.
+    /// The sync failed, so the writes may or may not be durable.
     SyncFailed(u64),
-    /// The time that it wanted to be woken at has come.
+    /// The requested wake-up time has been reached.
     Alarm,
 }
 
-/// What a process wants done.
+/// An action that a process requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect<M, R> {
-    /// Send a message. It may come late, twice, or never.
+    /// Send a message. It may be delayed, duplicated or lost.
     Send(NodeId, M),
-    /// Write a record under a name, in place of the one before.
+    /// Write a record under a name, replacing the previous one.
     Write(String, Vec<u8>),
-    /// Make durable what was written so far: `Synced` or `SyncFailed` with this number.
+    /// Make all writes so far durable. Responses: `Synced` or `SyncFailed`, with the same number.
     Sync(u64),
-    /// Tell whoever watches.
+    /// Report an observable output to the test.
     Report(R),
 }

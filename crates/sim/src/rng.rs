@@ -1,26 +1,27 @@
-//! SplitMix64 (Steele, Lea, Flood: *Fast Splittable Pseudorandom Number Generators*, OOPSLA 2014): a small generator of random numbers.
+//! The SplitMix64 random number generator (Steele, Lea, Flood: *Fast Splittable Pseudorandom Number Generators*, OOPSLA
+//! 2014).
 //!
-//! Invariant: the numbers of a seed never change, whatever becomes of other crates, so that a seed that is written down replays its run for
-//! as long as the run draws in the same order.
+//! Invariant: the sequence for a seed never changes and depends on no other crate. A recorded seed therefore replays
+//! its run as long as the simulation consumes numbers in the same order.
 
-/// The generator.
+/// A seeded random number generator.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// A generator for a seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Rng {
         Rng(seed)
     }
 
-    /// A seed that differs from run to run, and is easy to type.
+    /// Returns a random seed that is short enough to type.
     pub(crate) fn fresh_seed() -> u64 {
         use std::hash::{BuildHasher, Hasher};
-        // The operating system seeds it.
+        // `RandomState` is seeded by the operating system.
         std::collections::hash_map::RandomState::new().build_hasher().finish() % 100_000_000
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -29,12 +30,12 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number below `n`, which is not zero.
+    /// Returns a number in `0..n`. `n` must not be zero.
     pub fn below(&mut self, n: usize) -> usize {
         (self.bits() % n as u64) as usize
     }
 
-    /// A number from `least` to `most`, both included. If that is less, it is `least`.
+    /// Returns a number in `min..=max`, or `min` if `max` is smaller.
     pub fn between(&mut self, least: u64, most: u64) -> u64 {
         match most.saturating_sub(least).checked_add(1) {
             Some(range) => least + self.bits() % range,
@@ -42,12 +43,12 @@ impl Rng {
         }
     }
 
-    /// True in `n` of a thousand cases.
+    /// Returns true with a probability of `n` in 1000.
     pub fn chance(&mut self, n: usize) -> bool {
         self.below(1000) < n
     }
 
-    /// One of them, if there are any.
+    /// Returns a random element, or `None` if the slice is empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         if from.is_empty() { None } else { from.get(self.below(from.len())) }
     }
@@ -57,7 +58,7 @@ impl Rng {
 mod tests {
     use super::*;
 
-    /// The first numbers of the seed 1234567, by which implementations of SplitMix64 are usually compared.
+    /// Compares with the reference output of SplitMix64 for the seed 1234567.
     #[test]
     fn the_numbers_of_a_seed_are_those_that_are_published() {
         let mut rng = Rng::new(1_234_567);

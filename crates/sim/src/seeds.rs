@@ -1,8 +1,8 @@
-//! A test over many seeds: those that failed once, then others until time is up.
+//! Runs a test over many seeds: first the known regressions, then further seeds until the time budget is used.
 //!
-//! By itself it takes the same seeds each time, so that a failure is that of the last change. `ATOLL_SIM_SECONDS` says for how long each test explores, at
-//! least, and has it take fresh ones: one that has to see a number of things goes on until it has seen them. `ATOLL_SIM_SEED=N` runs one seed alone and
-//! traces it.
+//! By default the seeds are the same in every execution, so a failure is caused by the latest code change.
+//! `ATOLL_SIM_SECONDS` sets the minimum duration of each test and switches to random seeds. A test that requires a
+//! minimum amount of activity continues until it is reached. `ATOLL_SIM_SEED=N` runs and traces a single seed.
 
 use crate::Rng;
 use std::fmt::Debug;
@@ -10,49 +10,49 @@ use std::ops::AddAssign;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-/// A test that explores.
+/// The description of a randomized test.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign<'a> {
-    /// The package of the test.
+    /// The package that contains the test.
     pub package: &'a str,
-    /// The program of tests that it is in, as cargo is told: `--test NAME`.
+    /// The cargo arguments that select the test binary: `--test NAME`.
     pub target: &'a str,
-    /// The test's name, which also stands before its seeds in `regressions`.
+    /// The test's name, which also identifies its seeds in `regressions`.
     pub test: &'a str,
-    /// Lines of a test's name and a seed that once failed; what follows `#` is a comment.
+    /// Seeds that failed in the past, one per line after the test name. `#` starts a comment.
     pub regressions: &'a str,
-    /// For how many seconds it explores, if `ATOLL_SIM_SECONDS` does not say.
+    /// The duration in seconds, unless `ATOLL_SIM_SECONDS` is set.
     pub seconds: u64,
 }
 
-/// What exploring has come to.
+/// The result of [`explore`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Explored<C> {
-    /// What the runs have counted, together.
+    /// The summed statistics of all runs.
     pub total: C,
-    /// How many runs there were.
+    /// The number of runs.
     pub runs: u64,
-    /// One run was replayed, of which nothing can be expected that is true of many.
+    /// True if a single seed was replayed. Statistical assertions do not apply then.
     pub is_replay: bool,
 }
 
-/// One seed's turn.
+/// The parameters of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Run {
     /// The seed.
     pub seed: u64,
-    /// What becomes of what happens.
+    /// The trace mode.
     pub trace: Trace,
 }
 
-/// What becomes of the text of what happens in a run. To write it costs a third of the time.
+/// The way in which a run's events are traced. Formatting the trace takes about a third of the run time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Trace {
-    /// It is not written.
+    /// No trace is produced.
     Off,
-    /// It is read by people.
+    /// The trace is printed.
     Printed,
-    /// Two runs are compared by it.
+    /// The trace is hashed, so that two runs can be compared.
     Hashed,
 }
 
@@ -67,7 +67,7 @@ impl Campaign<'_> {
                     let seed: u64 = seed.parse().map_err(|e| format!("{line}: {e}"))?;
                     seeds.extend((*test == self.test).then_some(seed));
                 }
-                _ => return Err(format!("{line}: not a test and a seed")),
+                _ => return Err(format!("{line}: expected a test name and a seed")),
             }
         }
         Ok(seeds)
@@ -79,10 +79,10 @@ impl Campaign<'_> {
     }
 }
 
-/// Runs seeds until time is up and there was enough of what is counted.
+/// Runs seeds until the time budget is used and `enough` accepts the summed statistics.
 ///
 /// # Errors
-/// A run fails or panics; the text has the command that replays it.
+/// Fails if a run fails or panics. The message includes the command that replays the run.
 pub fn explore<C: Default + AddAssign + Debug>(
     campaign: Campaign<'_>,
     enough: impl Fn(&C) -> bool,
@@ -91,9 +91,9 @@ pub fn explore<C: Default + AddAssign + Debug>(
     let mut explored = Explored::<C>::default();
     let mut attempt = |seed: u64, trace: Trace| -> Result<bool, String> {
         let outcome = catch_unwind(AssertUnwindSafe(|| run(Run { seed, trace })));
-        match outcome.unwrap_or_else(|_| Err("it panicked, as said above".into())) {
+        match outcome.unwrap_or_else(|_| Err("the run panicked (see above)".into())) {
             Ok(counts) => explored.total += counts,
-            Err(wrong) => return Err(format!("seed {seed}: {wrong}\nto see it again: {}", campaign.replay(seed))),
+            Err(wrong) => return Err(format!("seed {seed}: {wrong}\nto replay: {}", campaign.replay(seed))),
         }
         explored.runs += 1;
         Ok(enough(&explored.total))
@@ -145,6 +145,6 @@ mod tests {
         let fails = |run: Run| if run.seed == 9 { Err("too much".to_string()) } else { Ok(1_u64) };
         let told = explore(CAMPAIGN, |_| true, fails).map(|explored| explored.total);
         let command = "ATOLL_SIM_SEED=9 cargo test -p atoll-sim --test world it_holds -- --exact --nocapture";
-        assert_eq!(told, Err(format!("seed 9: too much\nto see it again: {command}")));
+        assert_eq!(told, Err(format!("seed 9: too much\nto replay: {command}")));
     }
 }

@@ -1,6 +1,8 @@
-//! A node that draws timestamps, and serves them if it is one of the first: the driver of [`atoll_protocol::timestamp`] in the world.
+//! The simulator's driver for [`atoll_protocol::timestamp`]. Every node is a client, and the first nodes are also
+//! servers.
 //!
-//! Server i lives at node i. Its limit is the one record of its disk, and also the number of the sync that makes it durable.
+//! Server i runs on node i. Its limit is the only record on its disk, and also serves as the number of the sync that
+//! makes it durable.
 
 use crate::process::{Boot, Effect, EffectOf, Event, EventOf, Process};
 use atoll_model::{NodeId, Result, Timestamp};
@@ -8,45 +10,45 @@ use atoll_protocol::Time;
 use atoll_protocol::timestamp::{Client, Reply, Request, Server, ServerId, Servers, WaiterId, client, server};
 use std::fmt;
 
-/// The name of the limit's record.
+/// The name of the disk record that stores the limit.
 pub const LIMIT: &str = "limit";
 
-/// What a node is told at every start.
+/// The configuration of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// How many servers there are.
+    /// The number of servers.
     pub servers: Servers,
-    /// Which one this node is.
+    /// This node's server ID, if it is a server.
     pub server: Option<ServerId>,
-    /// For the client.
+    /// The client options.
     pub client: client::Options,
-    /// For the server.
+    /// The server options.
     pub serving: server::Options,
 }
 
-/// What nodes say to each other.
+/// A message between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Message {
-    /// A client to a server.
+    /// A request from a client to a server.
     Request(Request),
-    /// A server to a client.
+    /// A reply from a server to a client.
     Reply(Reply),
 }
 
-/// Somebody wants a timestamp.
+/// The command that requests a timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ask(pub WaiterId);
 
-/// What becomes of it.
+/// The progress of a timestamp request.
 #[derive(Clone, Debug)]
 pub enum Report {
-    /// The request is made.
+    /// The request was started.
     Asked(WaiterId),
-    /// It is answered.
+    /// The request completed.
     Answered(WaiterId, Result<Timestamp>),
 }
 
-/// A node.
+/// A simulated node with a timestamp client and, optionally, a server.
 #[derive(Debug)]
 pub struct Node {
     servers: Servers,
@@ -65,7 +67,7 @@ impl Process for Node {
         let mut node = Node { servers, client: Client::new(boot.run, servers, client), server: None };
         let mut out = vec![];
         if let Some(id) = server {
-            // The world's disk gives back what was written, or nothing.
+            // The simulated disk returns either a complete record or nothing.
             let limit = boot.disk.read(LIMIT).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
             let (server, effects) = Server::open(boot.now, servers, id, limit, serving);
             node.server = Some(server);
@@ -86,7 +88,7 @@ impl Process for Node {
                 let lost = lost.map(|id| client::Input::Lost(id, request.session));
                 lost.into_iter().for_each(|input| self.client_hears(now, input, &mut out));
             }
-            // The client has its own time-out.
+            // The client handles this with its own timeout.
             Event::Refused(_, Message::Reply(_)) => {}
             Event::Command(Ask(waiter)) => {
                 out.push(Effect::Report(Report::Asked(waiter)));
@@ -131,13 +133,13 @@ fn serve(effects: Vec<server::Effect>, out: &mut Vec<EffectOf<Node>>) {
                 out.push(Effect::Write(LIMIT.into(), limit.to_be_bytes().into()));
                 out.push(Effect::Sync(limit));
             }
-            // The client hears nothing, and gives up in time.
+            // The client gets no reply and eventually times out.
             server::Effect::Refuse(..) => {}
         }
     }
 }
 
-/// Where a server lives.
+/// Returns the node that runs a server.
 fn home(server: ServerId) -> NodeId {
     NodeId(u16::from(server.0))
 }

@@ -1,7 +1,7 @@
-//! The world: nodes with processes, and everything between them, one event after the other.
+//! The simulator's event loop, which runs the nodes, the network and fault injection.
 //!
-//! Invariant: events are taken in the order of their moments, and those of one moment in the order in which they were made; every
-//! choice is drawn from one generator. So a seed is a run.
+//! Invariant: events are processed in time order, and events at the same time in the order in which they were
+//! scheduled. All choices come from one random generator, so a seed determines the whole run.
 
 use crate::clock::LocalClock;
 use crate::network::{Network, between};
@@ -15,31 +15,31 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hasher};
 use std::time::Duration;
 
-/// What whoever watches is told.
+/// An event that is reported to the test.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum News<R> {
-    /// A process says something.
+    /// A process emitted a report.
     Report(NodeId, R),
-    /// A node has crashed, and what its process knew is gone.
+    /// A node crashed and lost its in-memory state.
     Crashed(NodeId),
-    /// A node has started.
+    /// A node started.
     Started(NodeId),
 }
 
-/// What has happened, to see that a run was worth its while.
+/// Statistics of a run, used to check that it had enough activity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
-    /// Messages that arrived.
+    /// The number of delivered messages.
     pub arrived: u64,
-    /// Messages that were lost.
+    /// The number of lost messages.
     pub lost: u64,
-    /// Crashes.
+    /// The number of crashes.
     pub crashes: u64,
-    /// Pauses of processes.
+    /// The number of process pauses.
     pub pauses: u64,
-    /// Cuts of one link or more.
+    /// The number of partitions, each of one or more links.
     pub cuts: u64,
-    /// Syncs that failed.
+    /// The number of failed syncs.
     pub failed_syncs: u64,
 }
 
@@ -54,7 +54,7 @@ impl std::ops::AddAssign for Counts {
     }
 }
 
-/// A world of processes.
+/// A simulated cluster of processes.
 pub struct World<P: Process> {
     now: Moment,
     rng: Rng,
@@ -66,14 +66,14 @@ pub struct World<P: Process> {
     news: VecDeque<News<P::Report>>,
     counts: Counts,
     trace: Trace,
-    /// Of what was told, if it was hashed.
+    /// The hash of the trace, if it is hashed.
     told: DefaultHasher,
 }
 
 struct Node<P: Process> {
     settings: P::Settings,
     disk: Disk,
-    /// Counts its starts.
+    /// The incarnation number.
     run: u32,
     running: Option<Running<P>>,
     paused_until: Moment,
@@ -82,7 +82,7 @@ struct Node<P: Process> {
 struct Running<P> {
     process: P,
     clock: LocalClock,
-    /// The next alarm that is scheduled.
+    /// The time of the next scheduled alarm.
     alarm: Option<Moment>,
 }
 
@@ -93,22 +93,22 @@ struct Scheduled<P: Process> {
 }
 
 enum What<P: Process> {
-    /// Reaches whichever run of a node is there.
+    /// A message, delivered to whichever incarnation of the node is running.
     Message {
         from: Incarnation,
         to: NodeId,
         message: P::Message,
     },
-    /// For this run of a node alone.
+    /// An event for one specific incarnation of a node.
     Event(NodeId, u32, EventOf<P>),
-    /// A sync ends.
+    /// The completion of a sync.
     Sync {
         node: NodeId,
         run: u32,
         number: u64,
         through: u64,
     },
-    /// After a crash of this run: if it was started meanwhile, there is nothing to do.
+    /// A restart after the crash of this incarnation. Ignored if the node has restarted in the meantime.
     Start(NodeId, u32),
     Mend(Vec<(NodeId, NodeId)>),
     Trouble(Trouble),
@@ -122,7 +122,7 @@ enum Trouble {
 }
 
 impl<P: Process> World<P> {
-    /// A world with a node for each of the settings, all of them running.
+    /// Creates a simulation with one running node for each element of `settings`.
     pub fn new(seed: u64, faults: Faults, settings: Vec<P::Settings>, trace: Trace) -> World<P> {
         let node =
             |settings| Node { settings, disk: Disk::default(), run: 0, running: None, paused_until: Moment::default() };
@@ -144,48 +144,50 @@ impl<P: Process> World<P> {
         world
     }
 
-    /// The world's time.
+    /// Returns the simulation time.
     pub fn now(&self) -> Moment {
         self.now
     }
 
-    /// What has happened so far.
+    /// Returns the statistics so far.
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// With [`Trace::Hashed`], a number that differs between worlds in which different things have happened.
+    /// Returns the hash of the trace so far, in [`Trace::Hashed`] mode. Runs with different events have different
+    /// hashes.
     pub fn fingerprint(&self) -> Option<u64> {
         (self.trace == Trace::Hashed).then(|| self.told.finish())
     }
 
-    /// All nodes.
+    /// Returns the IDs of all nodes.
     pub fn ids(&self) -> impl Iterator<Item = NodeId> + use<P> {
         (0..).map(NodeId).take(self.nodes.len())
     }
 
-    /// Whether a process runs there.
+    /// Returns true if the node is running.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.nodes[usize::from(node.0)].running.is_some()
     }
 
-    /// The world's generator, for what whoever watches wants to draw.
+    /// Returns the simulation's random generator, for use by the test.
     pub fn rng(&mut self) -> &mut Rng {
         &mut self.rng
     }
 
-    /// Somebody at a node wants something, now. If nobody is there, nothing comes of it.
+    /// Sends a command to a node at the current time. The command is dropped if the node is down.
     pub fn command(&mut self, node: NodeId, command: P::Command) {
         let run = self.nodes[usize::from(node.0)].run;
         self.schedule(Duration::ZERO, What::Event(node, run, Event::Command(command)));
     }
 
-    /// The next thing that whoever watches has not been told yet.
+    /// Returns the next observation that the test has not consumed yet.
     pub fn news(&mut self) -> Option<News<P::Report>> {
         self.news.pop_front()
     }
 
-    /// Takes the next event, if it comes before this moment; otherwise time goes on to it. Whether there was one.
+    /// Processes the next event and returns true if it is due by `until`. Otherwise advances the time to `until` and
+    /// returns false.
     pub fn step(&mut self, until: Moment) -> bool {
         if self.queue.peek().is_none_or(|next| next.at > until) {
             self.now = self.now.max(until);
@@ -208,15 +210,15 @@ impl<P: Process> World<P> {
         true
     }
 
-    /// Nothing goes wrong from now on: links are mended, nodes that are down start. Pauses run out.
+    /// Stops injecting faults, restores all links and starts all stopped nodes. Current pauses run to their end.
     pub fn heal(&mut self) {
-        self.say(format_args!("all is well again"));
+        self.say(format_args!("fault injection stopped"));
         self.faults = self.faults.healed();
         self.network.heal();
         self.ids().for_each(|node| self.start(node));
     }
 
-    /// The node's power fails.
+    /// Simulates a power failure of the node.
     pub fn crash(&mut self, node: NodeId) {
         let at = usize::from(node.0);
         if self.nodes[at].running.take().is_none() {
@@ -229,7 +231,7 @@ impl<P: Process> World<P> {
         self.news.push_back(News::Crashed(node));
     }
 
-    /// The node starts, if it is down.
+    /// Starts the node if it is down.
     pub fn start(&mut self, node: NodeId) {
         let at = usize::from(node.0);
         if self.nodes[at].running.is_some() {
@@ -259,7 +261,7 @@ impl<P: Process> World<P> {
             Trace::Printed => println!("{} {what}", self.now),
             Trace::Hashed => {
                 self.told.write_u64(self.now.0);
-                // A hasher takes whatever it is given.
+                // Writing to a hasher cannot fail.
                 let _ = fmt::write(&mut Hashed(&mut self.told), what);
             }
         }
@@ -267,7 +269,7 @@ impl<P: Process> World<P> {
 
     // Processes.
 
-    /// A message reaches a node.
+    /// Delivers a message to a node.
     fn arrives(&mut self, from: Incarnation, to: NodeId, message: P::Message) {
         let node = &self.nodes[usize::from(to.0)];
         if node.running.is_none() {
@@ -285,7 +287,7 @@ impl<P: Process> World<P> {
         self.take(to, Event::Message(from.node, message));
     }
 
-    /// Nobody is there to take it. In half of the cases the run that sent it notices.
+    /// Drops a message to a stopped node. In half of the cases, the sending incarnation is notified.
     fn refuse(&mut self, from: Incarnation, to: NodeId, message: P::Message) {
         self.counts.lost += 1;
         if self.rng.chance(500)
@@ -295,7 +297,7 @@ impl<P: Process> World<P> {
         }
     }
 
-    /// Something happens to a run of a node, if that is still there.
+    /// Delivers an event to an incarnation of a node, if it is still running.
     fn event(&mut self, id: NodeId, run: u32, event: EventOf<P>) {
         let node = &mut self.nodes[usize::from(id.0)];
         let Some(running) = node.running.as_mut().filter(|_| node.run == run) else { return };
@@ -304,7 +306,8 @@ impl<P: Process> World<P> {
             return self.schedule(rest, What::Event(id, run, event));
         }
         if matches!(event, Event::Alarm) {
-            // One that an earlier alarm has taken the place of; if it were taken for the next, that would be set a second time.
+            // Ignore an alarm that was superseded by an earlier one. Treating it as the current alarm would schedule
+            // that one twice.
             if running.alarm.is_some_and(|alarm| alarm > self.now) {
                 return;
             }
@@ -317,7 +320,7 @@ impl<P: Process> World<P> {
         self.take(id, event);
     }
 
-    /// The node's process takes an event.
+    /// Passes an event to the node's process and executes the resulting effects.
     fn take(&mut self, id: NodeId, event: EventOf<P>) {
         self.say(format_args!("{id} <- {}", Told(&event)));
         let Some(running) = &mut self.nodes[usize::from(id.0)].running else { return };
@@ -357,7 +360,8 @@ impl<P: Process> World<P> {
         }
     }
 
-    /// An alarm that is scheduled for earlier stays, and is set anew when it goes off.
+    /// Schedules the process's next alarm. An alarm that is already scheduled earlier is retained, and reschedules
+    /// itself when it fires.
     fn set_alarm(&mut self, id: NodeId) {
         let node = &mut self.nodes[usize::from(id.0)];
         let Some(running) = &mut node.running else { return };
@@ -370,11 +374,11 @@ impl<P: Process> World<P> {
         }
     }
 
-    /// The disk does not stand still when the process does.
+    /// Completes a sync. The disk keeps working while the process is paused.
     fn sync_ends(&mut self, id: NodeId, run: u32, number: u64, through: u64) {
         let failed = self.rng.chance(self.faults.sync_failures);
         let node = &mut self.nodes[usize::from(id.0)];
-        // After a crash there is nothing left to make durable.
+        // A crash cancels the sync.
         if node.run != run || node.running.is_none() {
             return;
         }
@@ -389,9 +393,9 @@ impl<P: Process> World<P> {
         self.event(id, run, event);
     }
 
-    // Trouble.
+    // Fault injection.
 
-    /// The next trouble of a kind.
+    /// Schedules the next fault of the given kind.
     fn expect(&mut self, trouble: Trouble) {
         let often = match trouble {
             Trouble::Crash => self.faults.crashes,
@@ -445,7 +449,7 @@ impl<P: Process> World<P> {
         self.expect(trouble);
     }
 
-    /// Half of the crashes look for a node that has something to lose.
+    /// In half of the cases, chooses a node with unsynced writes as the crash victim.
     fn victim(&mut self) -> Option<NodeId> {
         let unsynced = |node: &NodeId| self.nodes[usize::from(node.0)].disk.has_unsynced();
         let nodes: Vec<NodeId> = self.ids().filter(unsynced).collect();
@@ -454,11 +458,12 @@ impl<P: Process> World<P> {
 
     fn any_node(&mut self) -> NodeId {
         let node = self.rng.below(self.nodes.len());
-        // A world has fewer nodes than a cluster may have.
+        // A simulation has fewer nodes than there are node IDs.
         NodeId(u16::try_from(node).unwrap_or(u16::MAX))
     }
 
-    /// All links of a node, those to it, those from it, or one of them. A node alone has none.
+    /// Chooses the links to cut: all links of a node, its incoming ones, its outgoing ones, or a single one. The list
+    /// is empty in a single-node cluster.
     fn any_links(&mut self, node: NodeId) -> Vec<(NodeId, NodeId)> {
         let others: Vec<NodeId> = self.ids().filter(|other| *other != node).collect();
         let (to, from) = (others.iter().map(|other| (*other, node)), others.iter().map(|other| (node, *other)));
@@ -471,7 +476,7 @@ impl<P: Process> World<P> {
     }
 }
 
-/// Text that is hashed as it is written.
+/// An adapter that feeds formatted text into a hasher.
 struct Hashed<'a>(&'a mut DefaultHasher);
 
 impl fmt::Write for Hashed<'_> {
@@ -481,23 +486,23 @@ impl fmt::Write for Hashed<'_> {
     }
 }
 
-/// An event as a trace has it.
+/// Formats an event for the trace.
 struct Told<'a, M, C>(&'a Event<M, C>);
 
 impl<M: fmt::Display, C: fmt::Display> fmt::Display for Told<'_, M, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Event::Message(from, message) => write!(f, "{from}: {message}"),
-            Event::Refused(to, message) => write!(f, "{to} is down, and did not get: {message}"),
+            Event::Refused(to, message) => write!(f, "{to} is down, not delivered: {message}"),
             Event::Command(command) => write!(f, "{command}"),
-            Event::Synced(number) => write!(f, "sync {number} has ended"),
-            Event::SyncFailed(number) => write!(f, "sync {number} has failed"),
+            Event::Synced(number) => write!(f, "sync {number} completed"),
+            Event::SyncFailed(number) => write!(f, "sync {number} failed"),
             Event::Alarm => write!(f, "alarm"),
         }
     }
 }
 
-// A heap gives its greatest first: the earliest, and of those the one that was made first.
+// The order is reversed so that the max-heap returns the earliest event first, with ties broken by scheduling order.
 impl<P: Process> Ord for Scheduled<P> {
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.number).cmp(&(self.at, self.number))

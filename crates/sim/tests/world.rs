@@ -1,11 +1,12 @@
-//! The world itself: what its faults do to a process, and that they do no more.
+//! Tests that the simulator's faults have exactly their documented effects on a process.
 
 use atoll_model::NodeId;
 use atoll_protocol::Time;
 use atoll_sim::{Boot, Effect, EffectOf, Event, EventOf, Faults, Moment, News, Often, Process, Trace, Weather, World};
 use std::time::Duration;
 
-/// Sends numbers to a neighbour, writes down what comes in, and says what it hears. Its name for the record is `heard`.
+/// A test process that sends numbers to node 1, stores each received number in the record `heard`, and reports every
+/// event.
 struct Parrot {
     due: Option<Time>,
 }
@@ -23,7 +24,7 @@ impl Process for Parrot {
 
     fn step(&mut self, now: Time, event: EventOf<Self>) -> Vec<EffectOf<Self>> {
         match event {
-            // Tens are for the alarm, in as many milliseconds; the rest is for the neighbour.
+            // A multiple of 10 sets an alarm that many milliseconds ahead. Any other number is sent to node 1.
             Event::Command(number) if number.is_multiple_of(10) => {
                 self.due = Some(Time(now.0 + number));
                 vec![]
@@ -38,7 +39,7 @@ impl Process for Parrot {
             Event::Synced(number) => vec![Effect::Report(format!("{number} is safe"))],
             Event::SyncFailed(number) => vec![Effect::Report(format!("{number} is doubtful"))],
             Event::Alarm => {
-                assert!(self.due.take().is_some_and(|due| due <= now), "an alarm that is not due");
+                assert!(self.due.take().is_some_and(|due| due <= now), "the alarm fired before it was due");
                 vec![Effect::Report("alarm".into())]
             }
         }
@@ -55,7 +56,7 @@ fn world(seed: u64, faults: Faults) -> World<Parrot> {
     world
 }
 
-/// What is said in this time, with when.
+/// Runs the simulation for `time` and returns the reports with their timestamps.
 fn live(world: &mut World<Parrot>, time: Duration) -> Vec<(Moment, NodeId, String)> {
     let (end, mut said) = (world.now() + time, vec![]);
     while world.step(end) {
@@ -72,7 +73,7 @@ fn texts(said: &[(Moment, NodeId, String)]) -> Vec<&str> {
     said.iter().map(|(_, _, text)| text.as_str()).collect()
 }
 
-/// What has come from node 0.
+/// Returns the numbers that were received from node 0.
 fn numbers(said: &[(Moment, NodeId, String)]) -> Vec<u64> {
     said.iter().filter_map(|(_, _, text)| text.strip_suffix(" from 0")?.parse().ok()).collect()
 }
@@ -101,8 +102,8 @@ fn messages_are_lost_copied_and_overtaken() {
     different.sort_unstable();
     different.dedup();
     assert!((700..900).contains(&different.len()), "{} of 1000 arrived", different.len());
-    assert!((100..250).contains(&(came.len() - different.len())), "{} copies", came.len() - different.len());
-    assert!(!came.is_sorted(), "none was overtaken");
+    assert!((100..250).contains(&(came.len() - different.len())), "{} duplicates", came.len() - different.len());
+    assert!(!came.is_sorted(), "no message was reordered");
 }
 
 #[test]
@@ -119,11 +120,15 @@ fn a_crash_ends_a_run_and_a_start_finds_the_disk() {
     }
     let said = live(&mut world, SECOND);
     assert!(said.iter().all(|(_, node, text)| *node == NodeId(0) && text.ends_with("not to 1")), "{said:?}");
-    assert!((1..9).contains(&said.len()), "some refusals are noticed, and some are not: {said:?}");
+    assert!((1..9).contains(&said.len()), "only some refused connections should be reported: {said:?}");
     world.start(NodeId(1));
     world.command(NodeId(0), 9);
     let said = live(&mut world, SECOND);
-    assert_eq!(texts(&said), ["heard Some(7) before", "9 from 0", "9 is safe"], "the old run's alarm is gone");
+    assert_eq!(
+        texts(&said),
+        ["heard Some(7) before", "9 from 0", "9 is safe"],
+        "the previous incarnation's alarm should not fire"
+    );
 }
 
 #[test]
@@ -199,7 +204,7 @@ fn an_alarm_that_is_put_off_does_not_go_off_before() {
     assert!(said[0].0 >= Moment(345_000), "{said:?}");
 }
 
-/// A link may be cut in one direction alone, and is mended in the end.
+/// Links can be cut independently of each other, and are restored eventually.
 #[test]
 fn cuts_come_and_go() {
     let often =
@@ -221,7 +226,7 @@ fn cuts_come_and_go() {
     assert_eq!(live(&mut world, SECOND).len(), 4, "both arrive and are synced");
 }
 
-/// How long nodes were down, one by one.
+/// Runs the simulation for `time` and returns the duration of each outage.
 fn outages(world: &mut World<Parrot>, time: Duration) -> Vec<Duration> {
     let (end, mut down, mut outages) = (world.now() + time, [None; 3], vec![]);
     while world.step(end) {
@@ -260,7 +265,7 @@ fn a_start_that_was_to_end_a_crash_does_not_end_a_later_one() {
     assert!(world.is_up(down));
     world.crash(down);
     live(&mut world, 5 * SECOND);
-    assert!(!world.is_up(down), "nobody has started it");
+    assert!(!world.is_up(down), "the node should not have been restarted");
 }
 
 #[test]
@@ -271,7 +276,7 @@ fn a_pause_is_one_only_where_a_process_runs() {
     assert_eq!(world.counts().pauses, 0);
     world.heal();
     world.command(NodeId(0), 7);
-    assert!(texts(&live(&mut world, SECOND)).contains(&"7 from 0"), "a process starts with no pause of an earlier one");
+    assert!(texts(&live(&mut world, SECOND)).contains(&"7 from 0"), "a new process should not inherit a pause");
 }
 
 #[test]
@@ -290,17 +295,17 @@ fn a_node_is_never_cut_from_itself() {
     assert_eq!(alone.counts().cuts, 0, "there is nothing to cut");
 }
 
-/// An alarm that an earlier one has taken the place of goes off for nothing, and has nothing else to follow it.
+/// A superseded alarm fires without effect and schedules no further alarm.
 #[test]
 fn alarms_do_not_multiply() {
     let mut world = world(12, Faults { drift: 0, ..Faults::none() });
-    // Each is due before the one before.
+    // Each alarm is due before the previous one.
     [500, 400, 300, 200, 100].iter().for_each(|number| world.command(NodeId(0), *number));
     assert_eq!(texts(&live(&mut world, Duration::from_millis(150))), ["alarm"]);
     world.command(NodeId(0), 1000);
     let end = world.now() + 2 * SECOND;
     let events = std::iter::from_fn(|| world.step(end).then_some(())).count();
-    assert_eq!(events, 1 + 4 + 1, "the command, four that went off for nothing, and the alarm");
+    assert_eq!(events, 1 + 4 + 1, "expected the command, four superseded alarms and the real alarm");
 }
 
 #[test]

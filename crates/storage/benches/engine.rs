@@ -1,4 +1,5 @@
-//! Figures of the engine alone, without SQL: `cargo bench -p atoll-storage [-- DIRECTORY]`. Prints one line per figure.
+//! Benchmarks of the storage engine without SQL: `cargo bench -p atoll-storage [-- DIRECTORY]`. Prints one line per
+//! result.
 
 use atoll_model::{
     Column, ColumnId, Fragment, FragmentBounds, FragmentId, Fragmentation, Index, IndexId, ReadBalance, RelationId,
@@ -141,7 +142,7 @@ fn gets(store: &Store, space: &Arc<Space>, codec: &TableCodec, fragment: u32, st
     Ok(())
 }
 
-/// As TPC-B: three updates of existing rows under locks, one insert.
+/// Runs a TPC-B-like transaction: three locked updates of existing rows and one insert.
 async fn small(txn: &Txn, space: &Arc<Space>, client: u64, n: u64) -> Result<()> {
     for part in 0..3u64 {
         let key = ((client << 40) | (part << 32) | (n % 1000)).to_be_bytes();
@@ -153,7 +154,7 @@ async fn small(txn: &Txn, space: &Arc<Space>, client: u64, n: u64) -> Result<()>
     txn.put(space, &((client << 40) | (3 << 32) | n).to_be_bytes(), &[1; 50])
 }
 
-/// Small transactions up to their commit, on one core; the best of some rounds.
+/// Measures small transactions without their commit, on one core. Reports the best of several rounds.
 async fn writes(store: &Store, space: &Arc<Space>) -> Result<()> {
     const COUNT: u64 = 100_000;
     let mut best = Duration::MAX;
@@ -209,7 +210,7 @@ async fn run(dir: &std::path::Path) -> Result<()> {
     report("load, transactions of 50,000 rows", ROWS as u64, load(&store, &space, &plain, 1, CHUNK).await?);
     scans(&store, &space, &plain, 1, "just loaded")?;
     gets(&store, &space, &plain, 1, "just loaded")?;
-    report("load, one index more", ROWS as u64, load(&store, &space, &indexed, 2, CHUNK).await?);
+    report("load, with one secondary index", ROWS as u64, load(&store, &space, &indexed, 2, CHUNK).await?);
     report("load, one transaction", ROWS as u64, load(&store, &space, &plain, 3, ROWS).await?);
     tokio::time::sleep(Duration::from_secs(5)).await;
     scans(&store, &space, &plain, 1, "settled")?;

@@ -1,7 +1,7 @@
-//! Atoll's embedded engine: rows and indexes with multi-version concurrency control on an LSM tree.
+//! Atoll's embedded storage engine: rows and indexes with multi-version concurrency control on an LSM tree.
 //!
-//! One [`Store`] per node holds all of its embedded sites, so that a transaction over several of them is one durable write.
-//! [`kv`] is the transactional key-value layer, [`rows`] what tables make of it.
+//! Each node has one [`Store`] for all of its embedded sites, so a transaction that spans several of them needs only
+//! one durable write. [`kv`] is the transactional key-value layer, and [`rows`] implements tables on top of it.
 
 pub mod kv;
 pub mod rows;

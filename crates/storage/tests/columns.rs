@@ -1,4 +1,4 @@
-//! The cache of columns: whatever it answers is what the rows would have.
+//! Tests that scans through the column cache return the same results as row scans.
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Int64Array, RecordBatch};
@@ -105,7 +105,7 @@ impl World {
     fn check(&self, txn: &Txn, fragment: u32, columns: &[usize]) -> TestResult {
         let expected: Vec<RecordBatch> =
             self.codec.scan(txn, &self.space, fragment, &whole(columns))?.collect::<Result<_, _>>()?;
-        // Twice: what the first fills, the second finds.
+        // Scan twice: the first scan fills the cache and the second hits it.
         for _ in 0..2 {
             let (found, _) = self.cached(txn, fragment, columns)?;
             assert_eq!(found, expected, "columns {columns:?} of fragment {fragment}");
@@ -123,7 +123,7 @@ fn row(id: i64, n: i64) -> Vec<Value> {
     vec![Value::Int8(id), Value::Int8(n), if n % 3 == 0 { Value::Null } else { Value::Text(format!("text {n}")) }]
 }
 
-/// Commits, open snapshots and own writes in any order: every scan equals the scan of the rows.
+/// Interleaves commits, open snapshots and uncommitted writes at random. Every cached scan must equal the row scan.
 #[tokio::test]
 async fn answers_as_the_rows_do() -> TestResult {
     let world = World::new(64 << 20)?;
@@ -154,7 +154,7 @@ async fn answers_as_the_rows_do() -> TestResult {
             1 if open.len() < 4 => open.push(world.begin(Isolation::RepeatableRead)),
             1 => drop(open.swap_remove(random.random_range(0..4))),
             2 => {
-                // A transaction sees its own writes, and nobody else does.
+                // Uncommitted writes are visible only to the transaction that made them.
                 let txn = world.begin(Isolation::ReadCommitted);
                 world.write(&txn, 1, &[Change::Insert(row(1_000_000 + step, step))]).await?;
                 world.check(&txn, 1, &[0, 1])?;
@@ -170,11 +170,11 @@ async fn answers_as_the_rows_do() -> TestResult {
         }
     }
     let (_, kept) = world.cached(&world.begin(Isolation::ReadCommitted), 1, &[0])?;
-    assert!(kept, "a scan of a quiet fragment goes through the cache");
+    assert!(kept, "a scan of an idle fragment should use the cache");
     Ok(())
 }
 
-/// While a writer moves amounts between rows, every sum over the cached column is the same.
+/// The sum over a cached column stays constant while a writer transfers amounts between rows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sums_stay_while_amounts_move() -> TestResult {
     const ROWS: i64 = 10_000;
@@ -226,7 +226,7 @@ fn numbers(batch: &RecordBatch) -> &Int64Array {
     batch.column(0).as_primitive()
 }
 
-/// What a serializable transaction read from the cache counts as read.
+/// Reads from the cache are included in the read set of a serializable transaction.
 #[tokio::test]
 async fn reads_from_the_cache_are_validated() -> TestResult {
     let world = World::new(64 << 20)?;
@@ -240,12 +240,12 @@ async fn reads_from_the_cache_are_validated() -> TestResult {
         world.write(txn, 1, &[Change::Insert(row(id, id))]).await?;
     }
     a.commit().await?;
-    let error = b.commit().await.err().ok_or("write skew was let through")?;
+    let error = b.commit().await.err().ok_or("write skew was not detected")?;
     assert_eq!(error.kind(), ErrorKind::SerializationFailure);
     Ok(())
 }
 
-/// A capacity of nothing keeps nothing; one too small for a column answers all the same.
+/// Scans are correct if the cache is disabled or too small to hold a column.
 #[tokio::test]
 async fn small_caches_answer_too() -> TestResult {
     for capacity in [0, 10_000] {

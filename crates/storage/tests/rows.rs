@@ -1,4 +1,5 @@
-//! The row layer: scans against look-ups, tables with indexes against a model. The laws of the codecs are in `src/rows/fuzzing.rs`.
+//! Tests for the row layer: compares scans with point lookups, and indexed tables with a model. The property tests for
+//! the encodings are in `src/rows/fuzzing.rs`.
 
 use arrow_array::{Array, RecordBatch};
 use atoll_model::{
@@ -134,7 +135,7 @@ fn sql_type() -> impl Strategy<Value = SqlType> {
     prop_oneof![4 => scalar(), 1 => scalar().prop_map(|item| SqlType::Array(Box::new(item)))]
 }
 
-/// Values of a type, near each other often enough to meet, with the extremes.
+/// Generates values of a type, including extremes and frequent duplicates.
 fn value(ty: &SqlType) -> BoxedStrategy<Value> {
     let some = match ty {
         SqlType::Bool => any::<bool>().prop_map(Value::Bool).boxed(),
@@ -176,7 +177,7 @@ fn same(a: &Value, b: &Value) -> bool {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
-    /// What a scan returns in Arrow is what reading the row by its key returns in values.
+    /// A scan returns the same data in Arrow form as a point lookup returns in values.
     #[test]
     fn scans_agree_with_gets(ty in sql_type(), seed in prop::collection::vec(any::<prop::sample::Index>(), 1..8)) {
         let mut runner = proptest::test_runner::TestRunner::deterministic();
@@ -210,7 +211,7 @@ proptest! {
     }
 }
 
-/// Whether a one-element array holds a value.
+/// Returns true if the single element of `array` equals `value`.
 fn shows(array: &dyn Array, value: &Value) -> bool {
     use arrow_array::cast::AsArray;
     use arrow_array::types::*;
@@ -250,7 +251,7 @@ async fn columns_come_and_go() -> TestResult {
     let txn = store.begin(TxnOptions::default());
     let old = vec![Value::Int4(1), Value::Text("dropped".into()), Value::Int4(5)];
     v1.apply(at(&txn, &space), &[Change::Insert(old)]).await?;
-    // Then: DROP COLUMN gone, ADD COLUMN added text[] DEFAULT '{x,NULL}'.
+    // Simulate `DROP COLUMN gone, ADD COLUMN added text[] DEFAULT '{x,NULL}'`.
     let missing = Value::Array(vec![Value::Text("x".into()), Value::Null]);
     let mut added = column(3, "added", SqlType::Array(Box::new(SqlType::Text)), false);
     added.missing = missing.clone();
@@ -301,7 +302,7 @@ async fn keys_and_unique_values_stay_unique() -> TestResult {
     assert_eq!((error.kind(), error.constraint_name()), (ErrorKind::UniqueViolation, Some("t_u_key")));
     txn.rollback();
 
-    // Values may be exchanged within one statement; the old ones are free afterwards.
+    // One statement may swap unique values. The old values are available afterwards.
     let txn = store.begin(TxnOptions::default());
     let swap = [
         Change::Update { old: rows[0].clone(), new: row(1, Some("b"), 10) },
@@ -316,7 +317,7 @@ async fn keys_and_unique_values_stay_unique() -> TestResult {
     txn.commit().await?;
     assert_eq!(store.fragment_size(&space, FRAGMENT).rows, 3);
 
-    // An insert of a value that another transaction is removing waits for it.
+    // Inserting a value waits for a transaction that is removing it.
     let remover = store.begin(TxnOptions::default());
     t.apply(at(&remover, &space), &[Change::Delete(row(1, Some("b"), 10))]).await?;
     let inserter = store.begin(TxnOptions::default());
@@ -330,7 +331,7 @@ async fn keys_and_unique_values_stay_unique() -> TestResult {
     t.apply(at(&inserter, &space), &insert).await?;
     inserter.commit().await?;
 
-    // By the index: NULLs last, both directions, bounds.
+    // Index scans sort NULLs last and support both directions and bounds.
     let txn = store.begin(TxnOptions::default());
     let by_u = ScanPlan { index: 1, ..all(3) };
     assert_eq!(ints(&scan(&t, &txn, &space, &by_u)?, 0), [Some(7), Some(8), Some(4)]);
@@ -347,7 +348,7 @@ async fn keys_and_unique_values_stay_unique() -> TestResult {
     Ok(())
 }
 
-/// The tree underneath panics at keys of 64 KiB, so none may reach it, from whatever side.
+/// The LSM tree panics on keys of 64 KiB, so no code path may pass one to it.
 #[tokio::test]
 async fn keys_that_are_too_long_are_refused_and_not_found() -> TestResult {
     let (_dir, store, space) = store()?;
@@ -407,7 +408,7 @@ async fn indexes_are_built_from_the_newest_rows() -> TestResult {
     let twice = store.begin(TxnOptions::default());
     plain.apply(at(&twice, &space), &[Change::Insert(row(3, 6))]).await?;
     let again = codec(table(columns(), &[0], vec![index(2, "again", &[1], true)]));
-    let error = again.build_index(at(&twice, &space), 2).expect_err("6 is there twice");
+    let error = again.build_index(at(&twice, &space), 2).expect_err("the value 6 is duplicated");
     assert_eq!(error.detail_text(), Some("Key (n)=(6) is duplicated."));
     Ok(())
 }
@@ -443,7 +444,8 @@ async fn locking_tells_what_changed() -> TestResult {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 16, ..ProptestConfig::default() })]
 
-    /// A table with a composite key, a unique and a plain index against a sorted map, over many committed statements.
+    /// Compares a table that has a composite key, a unique index and a non-unique index with a sorted map, over many
+    /// committed statements.
     #[test]
     fn tables_behave_as_maps(steps in prop::collection::vec((0..4u8, 0..3i32, 0..3i32, prop::option::of(0..5i32), 0..4i32), 1..60)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");

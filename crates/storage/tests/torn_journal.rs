@@ -1,7 +1,8 @@
-//! What a power cut leaves of the journal, and damage that looks like it.
+//! Tests that distinguish a journal tail torn by power loss from corruption.
 //!
-//! A power cut takes what was not synced, page by page: such an end is cut off, whatever it consists of. What was synced is there, so whatever is
-//! unreadable before a later commit is damage: the store does not open, and changes nothing.
+//! A power loss can drop any page that was not synced. Recovery truncates such a tail, whatever it contains. Synced
+//! data survives, so unreadable data before a later commit is corruption. In that case the store fails to open and
+//! changes no files.
 
 use atoll_model::{Error, ErrorKind};
 use atoll_storage::{Store, StoreOptions, TxnOptions};
@@ -16,36 +17,36 @@ use tempfile::TempDir;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
-/// What a file system writes, or does not write, as one.
+/// The unit that a file system writes atomically.
 const PAGE: usize = 4096;
 
 /// The key and value of each row of a commit.
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// What is on the disk of a store whose process has ended in the middle of its work.
+/// The on-disk state of a store whose process crashed.
 struct Crashed {
-    /// Everything but the newest journal.
+    /// A copy of the store without the journal.
     rest: TempDir,
     journal: Vec<u8>,
-    /// Where each commit ends in it.
+    /// The end offset of each commit in the journal.
     ends: Vec<usize>,
     commits: Vec<Rows>,
 }
 
 fn options() -> StoreOptions {
-    // Nothing is synced or flushed by itself while a test runs.
+    // Prevent background syncs and flushes during a test.
     StoreOptions { sync_interval: Duration::from_secs(3600), disk_reserve: 0, ..StoreOptions::default() }
 }
 
-/// The journal without the space that is allocated ahead.
+/// Reads a journal without its preallocated space.
 fn written(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = fs::read(path)?;
-    // What ends a commit is not zero.
+    // The last byte of a commit is never zero.
     bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
     Ok(bytes)
 }
 
-/// Copies a directory, but for files that are left out.
+/// Copies a directory recursively, except for the files that match `exclude`.
 fn copy(from: &Path, to: &Path, leave_out: impl Fn(&Path) -> bool + Copy) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
@@ -65,7 +66,7 @@ fn is_journal(path: &Path) -> bool {
 }
 
 impl Crashed {
-    /// Commits the rows one after the other; then the process is gone.
+    /// Runs the commits in order and captures the files as a crash would leave them.
     async fn after(commits: Vec<Rows>, synchronous_commit: bool) -> Result<Crashed, Box<dyn std::error::Error>> {
         let dir = tempfile::tempdir()?;
         let store = Store::open(dir.path(), options())?;
@@ -73,7 +74,7 @@ impl Crashed {
         let journal = dir.path().join("lsm/0.jnl");
         let mut ends = vec![];
         for (n, rows) in commits.iter().enumerate() {
-            // The first one is durable in any case, so that there is something to keep.
+            // The first commit is always durable, so that recovery has something to preserve.
             let synchronous_commit = synchronous_commit || n == 0;
             let txn = store.begin(TxnOptions { synchronous_commit, ..TxnOptions::default() });
             for (key, value) in rows {
@@ -87,40 +88,44 @@ impl Crashed {
         Ok(Crashed { rest, journal: written(&journal)?, ends, commits })
     }
 
-    /// Where a commit lies in the journal.
+    /// Returns the byte range of a commit in the journal.
     fn place(&self, commit: usize) -> Range<usize> {
         let before = commit.checked_sub(1).map_or(0, |before| self.ends[before]);
         before..self.ends[commit]
     }
 
-    /// The pages of a part of the journal.
+    /// Splits a byte range of the journal at page boundaries.
     fn pages(place: Range<usize>) -> Vec<Range<usize>> {
         let pages = place.start / PAGE..place.end.div_ceil(PAGE);
         pages.map(|page| (page * PAGE).max(place.start)..((page + 1) * PAGE).min(place.end)).collect()
     }
 
-    /// The journal with parts of it as if they had never been written.
+    /// Returns the journal with the given ranges zeroed, as if they had never been written.
     fn without<'a>(&self, parts: impl IntoIterator<Item = &'a Range<usize>>) -> Vec<u8> {
         let mut journal = self.journal.clone();
         parts.into_iter().for_each(|part| journal[part.clone()].fill(0));
         journal
     }
 
-    /// Opens the store with another journal, and tells how many of the commits are there, from the first on.
+    /// Opens a copy of the store with `journal` and returns the number of leading commits that were recovered.
     ///
     /// # Errors
-    /// Why the store does not open.
+    /// Returns the error from opening the store.
     async fn opened_with(&self, journal: &[u8]) -> Result<usize, Error> {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        copy(self.rest.path(), dir.path(), |_| false).expect("a copy of the store");
+        let dir = tempfile::tempdir().expect("could not create a temporary directory");
+        copy(self.rest.path(), dir.path(), |_| false).expect("could not copy the store");
         let path = dir.path().join("lsm/0.jnl");
-        fs::File::create(&path).and_then(|mut file| file.write_all(journal)).expect("its journal");
+        fs::File::create(&path).and_then(|mut file| file.write_all(journal)).expect("could not write the journal");
         let store = Store::open(dir.path(), options()).inspect_err(|_| {
-            assert!(fs::read(&path).is_ok_and(|now| now == journal), "a store that does not open was changed");
+            assert!(
+                fs::read(&path).is_ok_and(|now| now == journal),
+                "the journal was modified although the store failed to open"
+            );
         })?;
         let found = rows(&store)?;
         let whole = (0..=self.commits.len()).find(|whole| found == sorted(&self.commits[..*whole]));
-        let whole = whole.unwrap_or_else(|| panic!("{} rows that are not those of the first commits", found.len()));
+        let whole = whole
+            .unwrap_or_else(|| panic!("the {} recovered rows do not match any prefix of the commits", found.len()));
         Ok(whole)
     }
 }
@@ -143,13 +148,13 @@ fn random(rng: &mut StdRng, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Text that the journal compresses.
+/// Generates compressible text.
 fn text(length: usize) -> Vec<u8> {
     let lines = (0..).flat_map(|n: u32| format!("line {n} of a text that compresses well\n").into_bytes());
     lines.take(length).collect()
 }
 
-/// One commit of a large row between two small ones.
+/// Returns the rows of a commit with one large row between two small ones.
 fn large(name: &str, value: Vec<u8>) -> Rows {
     let row = |part: &str, value| (format!("{name}/{part}").into_bytes(), value);
     vec![row("a", b"small".to_vec()), row("b", value), row("c", b"small".to_vec())]
@@ -182,7 +187,7 @@ async fn an_end_is_cut_off_wherever_it_was_torn() -> TestResult {
         let commits = vec![large("1", random(&mut rng, 5_000)), large("2", text(5_000)), last];
         let crashed = Crashed::after(commits, true).await?;
         for end in crashed.place(2).step_by(step) {
-            // The file ends there, or was longer before.
+            // The file either ends at the tear or continues with preallocated zeros.
             for zeros in [0, 2 * PAGE] {
                 let torn = [&crashed.journal[..end], &vec![0; zeros][..]].concat();
                 let found = crashed.opened_with(&torn).await.map_err(|e| format!("cut at {end}: {e}"))?;
@@ -208,36 +213,36 @@ async fn damage_before_complete_commits_is_an_error() -> TestResult {
     for commit in 0..4 {
         let place = crashed.place(commit);
         let mut cases = vec![];
-        // One bit: in the commit's head, in the rows' heads, in values, in what ends it.
+        // Flip single bits in the commit header, row headers, values and commit trailer.
         let (head, tail) = (place.start..place.start + 60, place.end - 60..place.end);
-        // The commit's own number is covered by nothing.
+        // Skip the commit's sequence number, which no checksum covers.
         for at in head.filter(|at| !(5..13).contains(&(at - place.start))).chain(tail).chain(place.clone().step_by(611))
         {
             let mut journal = crashed.journal.clone();
             journal[at] ^= 0x10;
-            cases.push((format!("commit {commit}, a bit of byte {at}"), journal));
+            cases.push((format!("commit {commit}, bit flipped in byte {at}"), journal));
         }
-        // Pages that the disk has lost.
+        // Simulate pages lost by the disk.
         for page in Crashed::pages(place) {
             cases.push((format!("commit {commit}, zeros in {page:?}"), crashed.without([&page])));
         }
         for (case, journal) in cases {
             match crashed.opened_with(&journal).await {
                 Err(error) => assert_eq!(error.kind(), ErrorKind::DataCorrupted, "{case}: {error}"),
-                Ok(found) => taken.push(format!("{case}: {found} of 5 commits are left")),
+                Ok(found) => taken.push(format!("{case}: {found} of 5 commits were recovered")),
             }
         }
     }
-    assert!(taken.is_empty(), "opened without a word:\n{}", taken.join("\n"));
+    assert!(taken.is_empty(), "opened without an error:\n{}", taken.join("\n"));
     Ok(())
 }
 
-/// A journal is synced before the next one begins, so its end cannot be torn.
+/// A journal is synced before the next one is started, so its tail cannot be torn.
 #[tokio::test]
 async fn damage_at_the_end_of_an_older_journal_is_an_error() -> TestResult {
     let dir = tempfile::tempdir()?;
     let store = Store::open(dir.path(), StoreOptions { memtable_bytes: 1 << 20, ..options() })?;
-    // The rows of `few` are in no table yet, which keeps the older journal.
+    // The rows of `few` are not flushed yet, which prevents deletion of the older journal.
     let (many, few) = (store.space("many")?, store.space("few")?);
     let mut rng = StdRng::seed_from_u64(6);
     let (older, newer) = (dir.path().join("lsm/0.jnl"), dir.path().join("lsm/1.jnl"));
@@ -255,11 +260,12 @@ async fn damage_at_the_end_of_an_older_journal_is_an_error() -> TestResult {
     }
     drop((many, few, store));
     let mut journal = written(&older)?;
-    // In what ends the last commit.
+    // Corrupt the trailer of the last commit.
     let at = journal.len() - 2;
     journal[at] ^= 0x10;
     fs::write(&older, &journal)?;
-    let error = Store::open(dir.path(), options()).err().ok_or("the last commit of the older journal is lost")?;
+    let error =
+        Store::open(dir.path(), options()).err().ok_or("the last commit of the older journal was silently lost")?;
     assert_eq!(error.kind(), ErrorKind::DataCorrupted, "{error}");
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! Encryption of a connection to a server, with libpq's meaning of `sslmode`.
+//! TLS for client connections, with libpq's semantics for `sslmode`.
 //!
-//! `prefer` (the default) and `require` encrypt, but trust any certificate: they keep out those who listen, not those who
-//! stand between. With `sslrootcert`, its authority must have signed the certificate; `verify-full` wants it to be the host's as well.
+//! `prefer` (the default) and `require` encrypt but accept any certificate, so they protect against eavesdropping but
+//! not against a man-in-the-middle. With `sslrootcert`, the certificate must be signed by that CA. `verify-full` also
+//! checks the host name.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,20 +16,21 @@ use tokio_rustls::rustls::{
     self, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
 
-/// What a connection string says about certificates, beyond what the driver's parser knows.
+/// The certificate options of a connection string that the driver's parser does not support.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// The file of the authority that must have signed the server's certificate.
+    /// The path of the CA certificate that must have signed the server's certificate.
     pub root: Option<String>,
-    /// Whether the certificate must be good and for the host that was named.
+    /// True if the certificate must be valid and match the host name.
     pub verify: bool,
 }
 
 impl Options {
-    /// Takes `sslrootcert` and `sslmode=verify-full` out of a URL; what is left is for the driver's parser.
+    /// Extracts `sslrootcert` and `sslmode=verify-full` from a URL. Returns the options and the remaining URL for the
+    /// driver's parser.
     ///
     /// # Errors
-    /// What is not supported, or missing, in words.
+    /// A message that describes the unsupported or missing option.
     pub fn take(url: &str) -> Result<(Self, String), String> {
         let Some((head, query)) = url.split_once('?').filter(|_| url.contains("://")) else {
             return Ok((Self::default(), url.to_owned()));
@@ -49,16 +51,16 @@ impl Options {
             }
         }
         if (options.verify || signed) && options.root.is_none() {
-            return Err("sslmode=verify-full and verify-ca need sslrootcert=FILE".into());
+            return Err("sslmode=verify-full and verify-ca require sslrootcert=FILE".into());
         }
         let separator = if rest.is_empty() { "" } else { "?" };
         Ok((options, format!("{head}{separator}{}", rest.join("&"))))
     }
 
-    /// What rustls needs to know.
+    /// Builds the rustls client configuration.
     ///
     /// # Errors
-    /// What is wrong with the authority's file, which is named.
+    /// A message that names the CA file and describes its problem.
     pub fn client_config(&self) -> Result<ClientConfig, String> {
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider.clone())
@@ -80,10 +82,10 @@ impl Options {
     }
 }
 
-/// Reads the certificates of trusted authorities from a PEM file.
+/// Reads trusted CA certificates from a PEM file.
 ///
 /// # Errors
-/// The file cannot be read, or contains no valid certificate.
+/// Fails if the file cannot be read or contains no valid certificate.
 pub fn roots(file: &Path) -> Result<RootCertStore, String> {
     let fail = |e: &dyn std::fmt::Display| format!("{}: {e}", file.display());
     let mut store = RootCertStore::empty();
@@ -91,12 +93,13 @@ pub fn roots(file: &Path) -> Result<RootCertStore, String> {
         store.add(certificate.map_err(|e| fail(&e))?).map_err(|e| fail(&e))?;
     }
     if store.is_empty() {
-        return Err(fail(&"no certificate in it"));
+        return Err(fail(&"file contains no certificate"));
     }
     Ok(store)
 }
 
-/// Trusts certificates whatever host they name: those that an authority has signed, or, without one, any. The server has to hold the certificate's key.
+/// A certificate verifier that ignores the host name. Accepts certificates signed by the CA, or any certificate if
+/// there is no CA. The server must still hold the certificate's private key.
 #[derive(Debug)]
 struct AnyHost {
     authority: Option<Arc<WebPkiServerVerifier>>,
@@ -113,7 +116,7 @@ impl ServerCertVerifier for AnyHost {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Some(authority) = &self.authority else { return Ok(ServerCertVerified::assertion()) };
-        // The name is looked at last, when everything else is right.
+        // The name is checked last, so a name error implies that all other checks passed.
         match authority.verify_server_cert(certificate, between, name, ocsp, now) {
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },

@@ -1,11 +1,11 @@
-//! `--site NAME=URL`: a site that a script makes, at a database server instead of in the process.
+//! `--site NAME=URL`: places a site that a script creates on an external server instead of in the process.
 //!
-//! Invariant: a URL, which may hold a password, is in no message and in no `Debug`. That is why the command line's parser, whose errors
-//! repeat what they refuse, takes any text here, and [`Placement::of`] looks at it.
+//! Invariant: a URL may contain a password, so it never appears in a message or in `Debug` output. The command-line
+//! parser repeats rejected values in its errors, so it accepts any text here, and [`Placement::of`] validates it.
 
 use std::fmt;
 
-/// What `--site` was given, as it was typed.
+/// The unparsed value of a `--site` argument.
 #[derive(Clone)]
 pub struct SiteArg(String);
 
@@ -16,7 +16,7 @@ impl From<String> for SiteArg {
 }
 
 impl SiteArg {
-    /// Whether it is about this site.
+    /// Returns true if the argument names `site`.
     pub fn is_of(&self, site: &str) -> bool {
         self.0.split_once('=').is_some_and(|(name, _)| name.eq_ignore_ascii_case(site))
     }
@@ -28,48 +28,49 @@ impl fmt::Debug for SiteArg {
     }
 }
 
-/// Why `--site` makes no sense.
+/// An error in a `--site` argument.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SiteError {
-    /// It does not begin with a name and an equals sign.
-    #[error("--site takes NAME=URL, such as --site {example}=postgres://user:password@host/database")]
+    /// The argument does not begin with a name and an equals sign.
+    #[error("--site expects NAME=URL, such as --site {example}=postgres://user:password@host/database")]
     NoName {
-        /// A site that there is.
+        /// An existing site, used in the example.
         example: String,
     },
     /// The schema has no such site.
-    #[error("--site {name}: there is no such site; there are {known}")]
+    #[error("--site {name}: site does not exist; the available sites are {known}")]
     Unknown {
-        /// What was asked for.
+        /// The requested site.
         name: String,
-        /// What there is.
+        /// The existing sites.
         known: String,
     },
-    /// Two servers for one site.
-    #[error("--site {0} is given twice")]
+    /// The same site was given more than once.
+    #[error("--site {0} is specified more than once")]
     Twice(String),
-    /// Of no engine.
+    /// The URL's scheme matches no engine.
     #[error(
-        "--site {0}: its URL has to begin with postgres://, postgresql://, mysql://, mariadb://, kafka://, kafkas://, redis:// or rediss://"
+        "--site {0}: URL must begin with postgres://, postgresql://, mysql://, mariadb://, kafka://, \
+kafkas://, redis:// or rediss://"
     )]
     Engine(String),
 }
 
-/// A site that is at a server.
+/// A site on an external server.
 struct Placed {
     name: String,
     engine: &'static str,
     url: String,
 }
 
-/// Where the sites of a schema are: in this process, unless a server is named.
+/// The locations of a schema's sites. A site is embedded unless a server is named for it.
 pub struct Placement(Vec<Placed>);
 
 impl Placement {
-    /// Looks at what the command line says, for a schema that makes the `known` sites.
+    /// Parses the `--site` arguments for a schema that creates the `known` sites.
     ///
     /// # Errors
-    /// When a part of it makes no sense.
+    /// Fails if an argument is invalid.
     pub fn of(args: &[SiteArg], known: &[String]) -> Result<Self, SiteError> {
         let mut placed: Vec<Placed> = Vec::with_capacity(args.len());
         for SiteArg(text) in args {
@@ -89,17 +90,17 @@ impl Placement {
         Ok(Self(placed))
     }
 
-    /// Whether all sites are in this process.
+    /// Returns true if all sites are embedded.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The names of the sites that are at servers, with their engines.
+    /// Returns the names and engines of the sites on external servers.
     pub fn engines(&self) -> impl Iterator<Item = (&str, &'static str)> {
         self.0.iter().map(|site| (site.name.as_str(), site.engine))
     }
 
-    /// A statement of the schema, or what makes the same site at its server.
+    /// Rewrites a CREATE SITE statement to use the site's external server. Other statements are returned unchanged.
     pub fn apply(&self, sql: String) -> String {
         let Some(site) = made_by(&sql).and_then(|name| self.0.iter().find(|site| site.name == name)) else {
             return sql;
@@ -107,14 +108,14 @@ impl Placement {
         format!("CREATE SITE {} ENGINE {} OPTIONS (url {})", site.name, site.engine, literal(&site.url))
     }
 
-    /// What leads sites that were made earlier to these servers: their names, and the statements.
+    /// Returns each site's name with the statement that redirects the existing site to its server.
     pub fn moves(&self) -> impl Iterator<Item = (&str, String)> {
         let sql = |site: &Placed| format!("ALTER SITE {} OPTIONS (SET url {})", site.name, literal(&site.url));
         self.0.iter().map(move |site| (site.name.as_str(), sql(site)))
     }
 }
 
-/// The site that a statement makes.
+/// Returns the name of the site that a statement creates, if any.
 pub fn made_by(sql: &str) -> Option<String> {
     let mut words = sql.split_whitespace();
     let makes =
@@ -189,7 +190,7 @@ mod tests {
             (&["=postgres://app:s3cret@h/d"], no_name()),
         ];
         for (args, expected) in cases {
-            let Err(error) = place(args) else { panic!("{expected}: it was taken") };
+            let Err(error) = place(args) else { panic!("argument was accepted, expected error: {expected}") };
             assert_eq!(error, expected);
             assert!(!format!("{error} {error:?}").contains(SECRET), "{error:?}");
         }

@@ -1,4 +1,4 @@
-//! `atoll status`: the nodes of a cluster, who coordinates, and what lies where, as the server's own views say.
+//! `atoll status`: shows a cluster's nodes, its coordinator and its sites, from the server's system views.
 
 use std::process::ExitCode;
 
@@ -14,13 +14,13 @@ const SITES: &str = "SELECT s.name AS site, s.engine, s.node, count(r.fragment_i
      count(r.fragment_id) FILTER (WHERE r.state <> 'serving') AS not_serving \
      FROM atoll.sites s LEFT JOIN atoll.replicas r ON r.site = s.name GROUP BY s.name, s.engine, s.node ORDER BY s.name";
 
-/// Flags of `atoll status`.
+/// Arguments of `atoll status`.
 #[derive(Args, Debug)]
 pub struct StatusArgs {
-    /// Any node: a URL or key=value pairs, as psql takes them [default: the application that runs, or else this machine's server]
+    /// Any node, as a URL or key=value pairs like in psql [default: the running application, or else the local server]
     #[arg(env = "ATOLL_URL", hide_env_values = true)]
     url: Option<String>,
-    /// The form of results
+    /// The output format
     #[arg(long, value_enum, default_value_t = Format::Aligned)]
     format: Format,
 }

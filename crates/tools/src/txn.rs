@@ -1,4 +1,4 @@
-//! `atoll txn`: transactions over several sites, seen and resolved by the server's own views and functions.
+//! `atoll txn`: lists and resolves distributed transactions, using the server's views and functions.
 
 use std::process::ExitCode;
 
@@ -7,56 +7,56 @@ use clap::{Args, Subcommand, ValueEnum};
 use crate::sql::{self, DEFAULT_URL, Format, SqlArgs};
 use atoll_cli::client::quote_literal;
 
-/// What this server is committing, or has decided and not yet seen applied everywhere.
+/// A query for the transactions that this server is committing, or has decided but not yet applied everywhere.
 const UNDER_WAY: &str = "SELECT transaction_name, state, participants, pending, began, age_ms FROM atoll.transactions \
      WHERE transaction_name IS NOT NULL ORDER BY began, transaction_name";
 
-/// What is prepared at the sites, by whomever.
+/// A query for the prepared transactions at all sites, regardless of their coordinator.
 const IN_DOUBT: &str = "SELECT transaction_name, site, age_ms, owner, decision, problem FROM atoll.in_doubt \
      ORDER BY transaction_name, site";
 
-/// Flags of `atoll txn`.
+/// Arguments of `atoll txn`.
 #[derive(Args, Debug)]
 pub struct TxnArgs {
     #[command(subcommand)]
     command: TxnCommand,
 }
 
-/// The server that is asked, and how its answer is shown.
+/// The server and output format, common to all `txn` subcommands.
 #[derive(Args, Debug)]
 struct Asked {
-    /// The server: a URL or key=value pairs, as psql takes them
+    /// The server, as a URL or key=value pairs like in psql
     #[arg(long, env = "ATOLL_URL", default_value = DEFAULT_URL, hide_env_values = true)]
     url: String,
-    /// The form of results
+    /// The output format
     #[arg(long, value_enum, default_value_t = Format::Aligned)]
     format: Format,
 }
 
 #[derive(Subcommand, Debug)]
 enum TxnCommand {
-    /// Show what is being committed over several sites, and what is prepared at each of them
+    /// List the distributed transactions in progress, and the prepared transactions at each site
     List {
         #[command(flatten)]
         asked: Asked,
     },
-    /// End what is prepared of a transaction whose decision nobody knows any more
+    /// Commit or roll back an in-doubt transaction whose commit decision was lost
     Resolve {
-        /// The transaction's name, as `list` shows it
+        /// The transaction's name, as shown by `list`
         id: String,
-        /// How to end it
+        /// The outcome to apply
         outcome: Outcome,
         #[command(flatten)]
         asked: Asked,
     },
 }
 
-/// How a transaction ends.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Outcome {
-    /// Everything it has prepared is committed
+    /// Commit all prepared branches
     Commit,
-    /// Everything it has prepared is undone
+    /// Roll back all prepared branches
     Rollback,
 }
 

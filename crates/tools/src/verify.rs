@@ -1,6 +1,6 @@
-//! `atoll verify`: whether what lies at the sites is what it should be, told by VERIFY and by the exit status.
+//! `atoll verify`: runs VERIFY to check the data at the sites, and reports the result through the exit status.
 //!
-//! Invariant: the exit status is 0 only if the server has looked at everything that was asked for and found nothing.
+//! Invariant: the exit status is 0 only if the server checked everything requested and found no problem.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -11,27 +11,27 @@ use crate::sql::{DEFAULT_URL, Format, Printer, Style, next_or_cancel};
 use atoll_cli::client::{Client, ClientError, Column, Event, Target, quote_ident};
 use atoll_cli::term;
 
-/// The kind of a row that is no finding but sums a table up.
+/// The `kind` of a table's summary row, which is not a finding.
 const SUMMARY: &str = "summary";
 
-/// Flags of `atoll verify`.
+/// Arguments of `atoll verify`.
 #[derive(Args, Debug)]
 pub struct VerifyArgs {
-    /// The tables; all, if none is named
+    /// The tables to check [default: all]
     #[arg(value_name = "TABLE")]
     tables: Vec<String>,
-    /// The server: a URL or key=value pairs, as psql takes them
+    /// The server, as a URL or key=value pairs like in psql
     #[arg(long, env = "ATOLL_URL", default_value = DEFAULT_URL, hide_env_values = true)]
     url: String,
-    /// The form of the result
+    /// The output format
     #[arg(long, value_enum, default_value_t = Format::Aligned)]
     format: Format,
-    /// Print nothing: only the exit code tells
+    /// Print nothing, and report the result only through the exit code
     #[arg(short, long)]
     quiet: bool,
 }
 
-/// How it ended.
+/// The exit status of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Clean,
@@ -51,10 +51,10 @@ impl From<End> for ExitCode {
     }
 }
 
-/// What keeps it from an end.
+/// An error that interrupts the command.
 #[derive(Debug, thiserror::Error)]
 enum Broken {
-    /// The connection.
+    /// A connection error.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// Standard output is closed.
@@ -124,7 +124,7 @@ async fn verify(client: &mut Client, args: &VerifyArgs, out: &mut dyn Write) -> 
             }
             Event::Error(error) => {
                 refused = true;
-                // What was found until then is worth showing.
+                // Show the findings received before the error.
                 if let Some(printer) = printer.take() {
                     printer.end(out)?;
                 }

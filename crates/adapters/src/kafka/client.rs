@@ -1,4 +1,4 @@
-//! What all of librdkafka's clients need: errors that name their cause, and threads on which they may block.
+//! Support code for all librdkafka clients: descriptive errors, and threads for blocking calls.
 
 use atoll_model::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
@@ -10,10 +10,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a broker may take to answer.
+/// The timeout for a broker's response.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Hears why connections fail: a request only says that it was not answered.
+/// The client context, which records why connections fail. The error of a request only reports a timeout.
 #[derive(Clone)]
 pub(super) struct Context {
     site: Arc<str>,
@@ -32,12 +32,12 @@ impl Context {
         Context { site: site.into(), last: Arc::default() }
     }
 
-    /// Whether a connection has failed since a moment.
+    /// Returns true if a connection has failed since `since`.
     pub(super) fn has_failed_since(&self, since: Instant) -> bool {
         self.last.lock().as_ref().is_some_and(|failure| failure.at >= since)
     }
 
-    /// Atoll's error for one of the library about a topic.
+    /// Converts a library error about a topic into an Atoll error.
     pub(super) fn explain(&self, topic: &str, error: &KafkaError) -> Error {
         let site = &self.site;
         let (kind, why) = match error.rdkafka_error_code() {
@@ -45,7 +45,7 @@ impl Context {
                 return Error::new(ErrorKind::UndefinedObject, format!("site \"{site}\" has no topic \"{topic}\""));
             }
             Some(Code::AutoOffsetReset | Code::OffsetOutOfRange) => {
-                (ErrorKind::NotInPrerequisiteState, "records are gone that were not read".to_owned())
+                (ErrorKind::NotInPrerequisiteState, "unread records have been deleted".to_owned())
             }
             Some(code @ (Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed)) => {
                 (ErrorKind::InsufficientPrivilege, code.to_string())
@@ -53,14 +53,14 @@ impl Context {
             Some(code @ (Code::MessageSizeTooLarge | Code::MessageBatchTooLarge)) => {
                 (ErrorKind::ProgramLimit, code.to_string())
             }
-            // The library tells of the same failure twice a minute.
+            // The library reports a persistent failure every 30 seconds.
             _ => match self.last.lock().clone().filter(|failure| failure.at.elapsed() < Duration::from_secs(40)) {
                 Some(Failure { code: Code::Authentication, reason, .. }) => (ErrorKind::InvalidPassword, reason),
                 Some(Failure { reason, .. }) => (ErrorKind::SiteUnavailable, reason),
                 None => (ErrorKind::SiteUnavailable, error.to_string()),
             },
         };
-        // What follows are states and times of the connection, which make each message a new one.
+        // Strip the connection state and timings, which would make every message different.
         let why = why.split(" (after ").next().unwrap_or_default();
         Error::new(kind, format!("topic \"{topic}\" at site \"{site}\": {why}"))
     }
@@ -71,12 +71,14 @@ impl Context {
             return self.explain(topic, error);
         };
         let message = format!("site \"{}\" rejected an event for topic \"{topic}\": {code}", self.site);
-        Error::new(ErrorKind::InvalidParameterValue, message)
-            .hint("Check the topic's configuration at the broker. A compacted topic needs a key: PARTITION BY HASH.")
+        Error::new(ErrorKind::InvalidParameterValue, message).hint(
+            "Check the topic's configuration on the broker. A compacted topic requires a key, which is set \
+with PARTITION BY HASH.",
+        )
     }
 }
 
-/// True if the broker returns this code only for records that it has not stored.
+/// Returns true if the broker uses this code only for records that it has not stored.
 pub(super) fn is_rejection(code: Code) -> bool {
     is_invalid_record(code)
         || matches!(
@@ -88,7 +90,7 @@ pub(super) fn is_rejection(code: Code) -> bool {
         )
 }
 
-/// True if the code says that the topic does not accept the record, or the batch that contained it.
+/// Returns true if the code means that the topic rejected the record or its batch.
 fn is_invalid_record(code: Code) -> bool {
     matches!(
         code,
@@ -121,16 +123,18 @@ impl ClientContext for Context {
 
 impl ConsumerContext for Context {}
 
-/// A client that is closed on a thread of its own, as that waits for the library's threads.
+/// A client that is dropped on a separate thread, because closing it waits for the library's threads.
 pub(super) struct Client<T: Send + 'static>(Option<T>);
 
 impl<T: Send + 'static> Client<T> {
+    /// Wraps the result of creating a client.
+    ///
     /// # Errors
-    /// `InvalidParameterValue`: the library has refused its settings.
+    /// `InvalidParameterValue` if the library rejected the configuration.
     pub(super) fn of(made: std::result::Result<T, KafkaError>) -> Result<Self> {
         made.map(|client| Client(Some(client))).map_err(|error| {
             let why = match error {
-                // Its other parts repeat the setting's value.
+                // Omit the error's other fields, which contain the setting's value.
                 KafkaError::ClientConfig(_, why, ..) => why,
                 other => other.to_string(),
             };
@@ -143,19 +147,19 @@ impl<T: Send + 'static> Deref for Client<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.0.as_ref().expect("it is taken only when this is dropped")
+        self.0.as_ref().expect("the client is only taken in drop")
     }
 }
 
 impl<T: Send + 'static> Drop for Client<T> {
     fn drop(&mut self) {
         let client = self.0.take();
-        // Without a thread it is closed here.
+        // If the thread cannot be spawned, the client is dropped here.
         let _ = std::thread::Builder::new().name("atoll-kafka".into()).spawn(move || drop(client));
     }
 }
 
-/// Has a call of the library made where it may block.
+/// Runs a blocking library call on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(call: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(call).await.map_err(|error| match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),

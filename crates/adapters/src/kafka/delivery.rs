@@ -1,6 +1,6 @@
-//! Sends records and finds out what became of each.
+//! Sends records and collects their delivery reports.
 //!
-//! Invariant: a failure is reported only after every record that was handed to the library has its delivery report.
+//! Invariant: a failure is reported only after every record passed to the library has a delivery report.
 
 use super::Producer;
 use super::client::is_rejection;
@@ -10,7 +10,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::producer::{DeliveryFuture, FutureRecord};
 use std::time::Duration;
 
-/// The most records of one call that are in flight at a time.
+/// The maximum number of records of one call that are in flight at a time.
 const IN_FLIGHT: usize = 10_000;
 
 /// The outcome of a call in which at least one record failed.
@@ -63,7 +63,7 @@ async fn enqueue(producer: &Producer, topic: &str, record: &NewRecord) -> Result
     loop {
         match producer.send_result(record) {
             Ok(report) => return Ok(report),
-            // Queued records are delivered or time out, so there will be room.
+            // Queued records are eventually delivered or time out, which frees space.
             Err((KafkaError::MessageProduction(Code::QueueFull), again)) => record = again,
             Err((error, _)) => return Err(error),
         }

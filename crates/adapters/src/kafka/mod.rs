@@ -1,7 +1,8 @@
-//! A broker that speaks Kafka's protocol, by librdkafka.
+//! A Kafka broker client based on librdkafka.
 //!
-//! Invariant: records are handed to the library only after the broker has said, a moment ago, that it has their topic. So a broker that is
-//! down is an error after which nothing arrives; only one that goes down meanwhile leaves the outcome unknown.
+//! Invariant: records are passed to the library only if the broker has recently confirmed that their topic exists. If
+//! the broker is already down, the call therefore fails without sending anything. The outcome is only unknown if it
+//! goes down during the send.
 
 mod client;
 mod delivery;
@@ -23,30 +24,31 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Bytes of a record's key and value at most: with its frame, what brokers take unless they are told otherwise.
+/// The maximum combined size of a record's key and value. With framing overhead, this fits the default limit of
+/// brokers.
 const RECORD_BYTES: usize = 999_000;
 
-/// For how long it is believed that a topic is there.
+/// How long a confirmation that a topic exists remains valid.
 const RECENT: Duration = Duration::from_secs(1);
 
 type Producer = Arc<Client<FutureProducer<Context>>>;
 
-/// The clients of one site.
+/// The Kafka clients of one site.
 pub(crate) struct Kafka {
     config: ClientConfig,
     context: Context,
-    /// It also asks the questions.
+    /// The producer, which is also used for metadata requests.
     producer: Mutex<Producer>,
-    /// When the broker has last shown that it has a topic.
+    /// The time at which the broker last confirmed each topic.
     seen: Mutex<HashMap<String, Instant>>,
 }
 
 fn producer(config: &ClientConfig, context: &Context) -> Result<Producer> {
     let mut config = config.clone();
     for (name, value) in [
-        // All replicas in sync acknowledge, and the library's retries neither double nor reorder.
+        // All in-sync replicas must acknowledge, and the library's retries neither duplicate nor reorder records.
         ("enable.idempotence", "true"),
-        // Keys go where Java's client puts them.
+        // Partition keys in the same way as the Java client.
         ("partitioner", "murmur2"),
         ("linger.ms", "0.5"),
         ("message.timeout.ms", "15000"),
@@ -57,7 +59,7 @@ fn producer(config: &ClientConfig, context: &Context) -> Result<Producer> {
     Client::of(config.create_with_context(context.clone())).map(Arc::new)
 }
 
-/// How many partitions a topic has. Blocks.
+/// Returns the number of partitions of a topic. Blocks.
 fn partitions(producer: &Producer, topic: &str) -> KafkaResult<i32> {
     let metadata = producer.client().fetch_metadata(Some(topic), PATIENCE)?;
     let found = metadata.topics().first().ok_or(KafkaError::MetadataFetch(Code::UnknownTopic))?;
@@ -65,6 +67,8 @@ fn partitions(producer: &Producer, topic: &str) -> KafkaResult<i32> {
 }
 
 impl Kafka {
+    /// Creates the clients for a site.
+    ///
     /// # Errors
     /// `InvalidParameterValue`, `NotSupported`.
     pub(crate) fn open(site: &Site) -> Result<Kafka> {
@@ -72,7 +76,7 @@ impl Kafka {
         Ok(Kafka { producer: Mutex::new(producer(&config, &context)?), config, context, seen: Mutex::default() })
     }
 
-    /// The producer; a new one, if the last has lost count of its records and so takes no more.
+    /// Returns the producer, first replacing it if a fatal error, such as a sequence gap, has made it unusable.
     fn producer(&self) -> Result<Producer> {
         let mut current = self.producer.lock();
         if current.client().fatal_error().is_some() {
@@ -81,7 +85,8 @@ impl Kafka {
         Ok(current.clone())
     }
 
-    /// Replaces a producer that has reached no broker by one that begins at the hosts of the URL: the brokers may be others now.
+    /// Replaces a producer that could not reach any broker. The new one bootstraps from the URL's hosts, because the
+    /// brokers may have changed.
     fn replace(&self, failed: &Producer, error: &Error) {
         let mut current = self.producer.lock();
         if error.kind() == ErrorKind::SiteUnavailable
@@ -114,7 +119,7 @@ impl Broker for Kafka {
         }
         let admin: Client<AdminClient<Context>> = Client::of(self.config.create_with_context(self.context.clone()))?;
         let retention = retention.map_or_else(|| "-1".to_owned(), |retention| retention.as_millis().to_string());
-        // As many replicas as the broker gives by default.
+        // Use the broker's default replication factor.
         let new = NewTopic::new(topic, count as i32, TopicReplication::Fixed(-1)).set("retention.ms", &retention);
         let options = AdminOptions::new().operation_timeout(Some(PATIENCE)).request_timeout(Some(2 * PATIENCE));
         let refusal = match admin.create_topics([&new], &options).await.map(|mut each| each.pop()) {
@@ -124,9 +129,12 @@ impl Broker for Kafka {
         };
         Err(Error::new(
             ErrorKind::UndefinedObject,
-            format!("the broker has no topic \"{topic}\" and makes none: {refusal}"),
+            format!("topic \"{topic}\" does not exist on the broker and could not be created: {refusal}"),
         )
-        .hint("Make it with the broker's own tools, or name one that is there: WITH (topic = '…')."))
+        .hint(
+            "Create it with the broker's administration tools, or specify an existing topic using \
+WITH (topic = '…').",
+        ))
     }
 
     async fn extents(&self, topic: &str) -> Result<Vec<Range<i64>>> {
@@ -140,7 +148,7 @@ impl Broker for Kafka {
     async fn send(&self, topic: &str, records: Vec<NewRecord>) -> Result<()> {
         let mut sizes = records.iter().map(|record| record.value.len() + record.key.as_ref().map_or(0, String::len));
         if let Some(bytes) = sizes.find(|bytes| *bytes > RECORD_BYTES) {
-            let message = format!("an event of {bytes} bytes: one for Kafka has {RECORD_BYTES} at most");
+            let message = format!("event of {bytes} bytes exceeds the Kafka limit of {RECORD_BYTES} bytes");
             return Err(Error::new(ErrorKind::ProgramLimit, message));
         }
         let seen = self.seen.lock().get(topic).copied();
@@ -155,7 +163,7 @@ impl Broker for Kafka {
                 return cause;
             }
             // The broker has no transaction to roll back, so a partial success is not a clean failure either.
-            let message = format!("it is not known which of the events have arrived: {}", cause.message());
+            let message = format!("could not determine which events were delivered: {}", cause.message());
             Error::new(ErrorKind::StatementCompletionUnknown, message)
                 .detail(format!("The broker acknowledged {} of {} events.", failure.delivered, records.len()))
                 .indeterminate()

@@ -1,6 +1,7 @@
-//! From a site's URL to librdkafka's settings: `kafka[s]://[user:password@]host:port[,host:port…][?name=value&…]`.
+//! Translates a site's URL into librdkafka settings. The format is
+//! `kafka[s]://[user:password@]host:port[,host:port…][?name=value&…]`.
 //!
-//! Invariant: no error repeats a part of the URL, which may be a password.
+//! Invariant: errors never quote any part of the URL, because it may contain a password.
 
 use atoll_model::{Error, ErrorKind, Result, Site};
 use percent_encoding::percent_decode_str;
@@ -11,20 +12,20 @@ const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
 fn invalid(why: &str) -> Error {
     Error::new(ErrorKind::InvalidParameterValue, format!("site option \"url\": {why}"))
-        .hint("kafka://[user:password@]host:port[,host:port…], or kafkas:// for TLS")
+        .hint("Use kafka://[user:password@]host:port[,host:port…], or kafkas:// for TLS.")
 }
 
 fn one_of(name: &str, value: &str, known: &[&'static str]) -> Result<&'static str> {
     let found = known.iter().copied().find(|known| known.eq_ignore_ascii_case(value));
-    found.ok_or_else(|| invalid(&format!("{name} is one of {}", known.join(", "))))
+    found.ok_or_else(|| invalid(&format!("{name} must be one of {}", known.join(", "))))
 }
 
-/// What all clients of a site are told.
+/// Returns the configuration shared by all clients of a site.
 pub(super) fn of(site: &Site) -> Result<ClientConfig> {
     let (tls, rest) = match site.options.get("url").and_then(|url| url.split_once("://")) {
         Some(("kafka", rest)) => (false, rest),
         Some(("kafkas", rest)) => (true, rest),
-        _ => return Err(invalid("it begins with kafka:// or kafkas://")),
+        _ => return Err(invalid("must begin with kafka:// or kafkas://")),
     };
     let (authority, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (login, hosts) = authority.rsplit_once('@').map_or((None, authority), |(login, hosts)| (Some(login), hosts));
@@ -33,13 +34,14 @@ pub(super) fn of(site: &Site) -> Result<ClientConfig> {
         !host.contains(['/', '#']) && url::Url::parse(&format!("kafka://{host}")).is_ok_and(|url| url.host().is_some())
     };
     if !hosts.split(',').all(is_address) {
-        return Err(invalid("a broker's address is host:port"));
+        return Err(invalid("broker address must have the form host:port"));
     }
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", hosts).set("client.id", "atoll").set("compression.type", "lz4");
-    // A topic that is gone is an error, and no new and empty one.
+    // A deleted topic must cause an error instead of being recreated empty.
     config.set("allow.auto.create.topics", "false");
-    // A client that has gone back to the first hosts by itself may never find its partitions again. One that fails is replaced instead.
+    // A client that re-bootstraps on its own may never find its partitions again, so failed clients are replaced
+    // instead.
     config.set("metadata.recovery.strategy", "none");
     config.set("reconnect.backoff.max.ms", "1000").set("socket.keepalive.enable", "true");
     let mut mechanism = "PLAIN";
@@ -50,17 +52,22 @@ pub(super) fn of(site: &Site) -> Result<ClientConfig> {
             "sslrootcert" if tls => _ = config.set("ssl.ca.location", value),
             "sslcert" if tls => _ = config.set("ssl.certificate.location", value),
             "sslkey" if tls => _ = config.set("ssl.key.location", value),
-            _ => return Err(invalid("it takes mechanism and compression; with TLS, sslrootcert, sslcert and sslkey")),
+            _ => {
+                return Err(invalid(
+                    "valid parameters are mechanism and compression, and with TLS also sslrootcert, sslcert and sslkey",
+                ));
+            }
         }
     }
     if (tls || mechanism != "PLAIN") && !cfg!(feature = "kafka-tls") {
-        return Err(Error::unsupported("this build of Atoll speaks neither TLS nor SCRAM to Kafka")
-            .hint("cargo build --release --features kafka-tls brings both, and needs OpenSSL."));
+        return Err(Error::unsupported("this build of Atoll does not support TLS or SCRAM for Kafka")
+            .hint("Build with cargo build --release --features kafka-tls, which requires OpenSSL."));
     }
     let protocol = if tls { "ssl" } else { "plaintext" };
     config.set("security.protocol", protocol);
     if let Some(login) = login {
-        let (user, password) = login.split_once(':').ok_or_else(|| invalid("the user has no password"))?;
+        let (user, password) =
+            login.split_once(':').ok_or_else(|| invalid("password is missing after the user name"))?;
         config.set("security.protocol", format!("sasl_{protocol}")).set("sasl.mechanism", mechanism);
         for (name, value) in [("sasl.username", user), ("sasl.password", password)] {
             config.set(name, percent_decode_str(value).decode_utf8_lossy());

@@ -1,6 +1,6 @@
-//! Reads the partitions of a topic from given offsets, in no consumer group.
+//! Reads the partitions of a topic from given offsets, without joining a consumer group.
 //!
-//! Invariant: any error that concerns records ends it. The library would go on behind what it could not read.
+//! Invariant: any record-level error ends the reader, because the library would otherwise skip the unreadable records.
 
 use super::client::{Client, Context, blocking};
 use atoll_macros::dyn_async;
@@ -12,34 +12,35 @@ use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Records of one fetch at most, and the bytes with which it ends.
+/// The maximum number of records per fetch, and the size in bytes at which a fetch stops.
 const RECORDS: usize = 10_000;
 const BYTES: usize = 8 << 20;
 
-/// How long the first record of a fetch is waited for.
+/// How long a fetch waits for its first record.
 const WAIT: Duration = Duration::from_millis(100);
 
-/// Of the year 9999: some producers stamp records in other units.
+/// The last millisecond of the year 9999. Timestamps are clamped because some producers use other units.
 const LAST_MILLISECOND: i64 = 253_402_300_799_999;
 
-/// Without its state while it fetches.
+/// A topic reader. Holds `None` during a fetch and after a failure.
 pub(super) struct TopicReader(Option<State>);
 
 struct State {
     consumer: Client<BaseConsumer<Context>>,
     topic: String,
     offsets: Vec<i64>,
-    /// The partitions at whose end it has been.
+    /// The partitions whose end the reader has reached.
     ended: BTreeSet<i32>,
-    /// What came behind the last records.
+    /// An error that occurred after the last returned records, to be reported by the next fetch.
     failure: Option<KafkaError>,
 }
 
 impl TopicReader {
-    /// Blocks.
+    /// Opens the reader. Blocks.
     pub(super) fn open(mut config: ClientConfig, context: &Context, topic: String, offsets: Vec<i64>) -> Result<Self> {
         for (name, value) in [
-            // The library assigns nothing without a group. It is never joined, and nothing is committed in its name.
+            // The library requires a group ID to assign partitions. The group is never joined, and no offsets are
+            // committed.
             ("group.id", "atoll"),
             ("enable.auto.commit", "false"),
             ("enable.auto.offset.store", "false"),
@@ -82,7 +83,7 @@ impl State {
                     records.push(Record { partition: message.partition(), offset: message.offset(), time, key, value });
                 }
                 Err(KafkaError::PartitionEOF(partition)) => _ = self.ended.insert(partition),
-                // One broker of several, or the group that is not used.
+                // These errors concern only one of several brokers, or the unused consumer group.
                 Err(KafkaError::MessageConsumption(
                     Code::BrokerTransportFailure | Code::Resolve | Code::GroupAuthorizationFailed,
                 )) => {}
@@ -92,7 +93,7 @@ impl State {
                 }
             }
         }
-        // The library's positions are behind the marks of transactions too, which retention may remove.
+        // The library's positions also advance past transaction markers, which retention may delete.
         let positions = if self.failure.is_none() { self.consumer.position()? } else { TopicPartitionList::new() };
         let positions = positions.elements().into_iter().filter_map(|at| Some((at.partition(), at.offset().to_raw()?)));
         for (partition, next) in positions.chain(records.iter().map(|record| (record.partition, record.offset + 1))) {
@@ -110,7 +111,7 @@ impl State {
 #[dyn_async]
 impl Reader for TopicReader {
     async fn fetch(&mut self) -> Result<Fetched> {
-        let mut state = self.0.take().ok_or_else(|| Error::internal("a reader that has failed is read"))?;
+        let mut state = self.0.take().ok_or_else(|| Error::internal("cannot fetch from a reader that has failed"))?;
         let (fetched, state) = blocking(move || match state.fetch() {
             Ok(fetched) => Ok((fetched, state)),
             Err(error) => Err(state.consumer.context().explain(&state.topic, &error)),

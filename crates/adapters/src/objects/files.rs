@@ -1,6 +1,7 @@
-//! Objects as files.
+//! An object store backed by local files.
 //!
-//! Invariant: a file has its object's name only when all its bytes are on disk. Until then it ends in `.part`, and what a crash leaves of it is listed under that name.
+//! Invariant: a file gets its object's name only once all of its bytes are on disk. Until then its name ends in
+//! `.part`, and a partial file left by a crash is listed under that name.
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
@@ -15,18 +16,18 @@ use std::time::UNIX_EPOCH;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 
-/// What is read at once.
+/// The number of bytes read at a time.
 const PIECE: usize = 256 << 10;
 
-/// The ending of a file that is being written.
+/// The extension of a file that is being written.
 const PART: &str = "part";
 
-/// A directory of objects. They are spread over directories within it by the ends of their names.
+/// A directory of objects, which are sharded into subdirectories by the last characters of their names.
 #[derive(Debug)]
 pub struct Files(PathBuf);
 
 impl Files {
-    /// Those of a directory, which comes with the first object.
+    /// Creates a store in `directory`, which is created on the first write.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Files(directory.into())
     }
@@ -37,13 +38,13 @@ impl Files {
     }
 }
 
-/// Removes a file that was not finished.
+/// A guard that removes an incomplete file on drop.
 struct Unfinished<'a>(Option<&'a Path>);
 
 impl Drop for Unfinished<'_> {
     fn drop(&mut self) {
         if let Some(path) = self.0 {
-            // If it stays, it is found in the list.
+            // If this fails, the file still appears in listings.
             let _ = fs::remove_file(path);
         }
     }
@@ -66,7 +67,7 @@ impl ObjectStore for Files {
         file.sync_all().await.map_err(failed)?;
         tokio::fs::rename(&part, &path).await.map_err(failed)?;
         unfinished.0 = None;
-        // A name is on disk with its directory, each of which may be new.
+        // Sync the ancestor directories to make the name durable, because each of them may be new.
         for directory in path.ancestors().skip(1).take(3) {
             File::open(directory).await.map_err(failed)?.sync_all().await.map_err(failed)?;
         }
@@ -76,7 +77,7 @@ impl ObjectStore for Files {
     async fn read(&self, name: &str, range: Range<u64>) -> Result<ObjectBytes> {
         let path = self.path(name);
         let mut file = File::open(&path).await.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Error::new(ErrorKind::NoRow, format!("there is no object \"{name}\"")),
+            io::ErrorKind::NotFound => Error::new(ErrorKind::NoRow, format!("object \"{name}\" does not exist")),
             _ => failure(&path, &error),
         })?;
         file.seek(SeekFrom::Start(range.start)).await.map_err(|error| failure(&path, &error))?;
@@ -116,7 +117,7 @@ impl ObjectStore for Files {
 }
 
 async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(format!("listing objects: {e}")))?
+    tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(format!("could not list objects: {e}")))?
 }
 
 fn directories(root: &Path) -> Result<Vec<PathBuf>> {
@@ -137,7 +138,7 @@ fn entries(directory: &Path) -> Result<Vec<ObjectEntry>> {
                 let written = i64::try_from(since.as_micros()).unwrap_or(i64::MAX);
                 found.push(ObjectEntry { name: name.to_owned(), written });
             }
-            // It was removed, or finished, meanwhile.
+            // The file was concurrently removed or renamed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(failure(&path, &error)),
         }

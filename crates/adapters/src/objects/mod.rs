@@ -1,4 +1,4 @@
-//! Places of objects: files of this process, and buckets that speak Amazon's S3.
+//! Object stores: local files and S3-compatible buckets.
 
 pub mod files;
 pub mod s3;

@@ -1,19 +1,21 @@
-//! The request batcher: while some are being answered, those that come wait, and are answered together.
+//! Batches concurrent requests: those that arrive while a batch is running are queued and then run together.
 //!
-//! Who comes while a lane is free takes it and asks for all that wait; its batch is as large as what came while the lanes were taken
-//! (group commit, DeWitt et al., SIGMOD 1984, applied to reads). There is one lane more for each millisecond
-//! that a batch takes: who is near gets large batches, who is far away is not waited for twice.
+//! Running a batch requires a lane. A caller that finds a free lane takes it and runs the queued requests along with
+//! its own. This is group commit (DeWitt et al., SIGMOD 1984) applied to reads. One lane is added for each millisecond
+//! of average batch latency. A nearby server therefore gets large batches, and a request to a distant server does not
+//! wait for two round trips.
 //!
-//! Whoever was just answered mostly asks again at once, as programs do that read row after row, but perhaps elsewhere. So a batch waits a moment until all of these
-//! [`Regulars`] have asked for something again: otherwise those of one batch and those of another take turns, with twice as many batches. Where they do not come,
-//! that is soon given up.
+//! A caller that has just received a response usually sends another request immediately, possibly to another batcher. A
+//! new batch therefore waits briefly until all of these [`Regulars`] have sent a request. Otherwise the callers would
+//! split into two alternating groups, which doubles the number of batches. If callers do not return, the batcher backs
+//! off from waiting.
 //!
-//! To wake a thread costs more than a request does. So answers for another event loop travel together, to one who passes them on to the others there, and a lane
-//! stays on its event loop while somebody waits there.
+//! Waking a thread costs more than a request. All responses for another event loop are therefore sent to one caller on
+//! that loop, which forwards them. A lane stays on its event loop as long as a caller is queued there.
 //!
-//! Invariants: no more batches are begun than there are lanes. A lane is always held by somebody who runs or is about to, also when one
-//! who holds it goes away: it passes to the next who waits, and whose batch went away asks anew. Of those who wait there are at
-//! most as many as there are callers.
+//! Invariants: a batch starts only if it has a lane. A lane is always held by a caller that is running or about to run.
+//! If the holder is cancelled, the lane passes to the next queued caller, and the other callers in its batch resubmit
+//! their requests. The queue is bounded by the number of callers.
 
 use crate::nearby::event_loop;
 use parking_lot::Mutex;
@@ -25,25 +27,25 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Batches that are under way at once, at most.
+/// The maximum number of concurrent batches.
 const MOST_LANES: u32 = 8;
 
-/// Requests in a batch at most.
+/// The maximum number of requests in a batch.
 const MOST: usize = 64;
 
-/// How long a batch waits for the next of those who are to come.
+/// How long a batch waits for the next expected caller.
 const PATIENCE: Duration = Duration::from_micros(60);
 
-/// Who was answered longer ago is not expected.
+/// How long a caller is expected to return after its last response.
 const RECENT: Duration = Duration::from_millis(1);
 
-/// How often it looks for them at most.
+/// The maximum number of times that a batch polls for expected callers.
 const LOOKS: u32 = 64;
 
-/// Where nobody comes again, one batch in so many waits for them, as a power of two.
+/// Limits the backoff. If callers never return, one batch in two to the power of this value still waits for them.
 const RARELY: u32 = 6;
 
-/// Where requests of one kind meet.
+/// Combines concurrent requests of type `Q` into batches. Each request gets a response of type `A`.
 pub(super) struct Batcher<Q, A> {
     state: Arc<Mutex<State<Q, A>>>,
     regulars: Arc<Regulars>,
@@ -51,47 +53,49 @@ pub(super) struct Batcher<Q, A> {
 
 struct State<Q, A> {
     taken: u32,
-    /// How long a batch takes, in microseconds: the mean, to which each new one contributes an eighth.
+    /// The moving average of batch latency in microseconds. Each new sample has a weight of 1/8.
     took: u32,
     waiting: VecDeque<(Q, Waiting<Q, A>)>,
 }
 
-/// Those who were answered a moment ago and are likely to ask again, at whichever batcher.
+/// Tracks callers that have just received a response and are likely to send another request. Several batchers can share
+/// it.
 #[derive(Default)]
 pub(super) struct Regulars(Mutex<Expected>);
 
 #[derive(Default)]
 struct Expected {
-    /// When somebody was answered last.
+    /// The time of the latest response.
     last: Option<Instant>,
-    /// How many were on their way then, and how many of them have not come again.
+    /// The number of callers expected as of the latest response. The next field counts those that have not returned
+    /// yet.
     answered: usize,
     away: usize,
-    /// How often they were waited for in vain since they last came.
+    /// The number of unsuccessful waits since callers last returned.
     vain: u32,
-    /// Counts the batches.
+    /// The number of batches started.
     begun: u32,
 }
 
-/// One who waits.
+/// A queued caller.
 struct Waiting<Q, A> {
-    /// The event loop on which they do.
+    /// The event loop on which the caller runs.
     at: Option<ThreadId>,
     told: oneshot::Sender<Turn<Q, A>>,
 }
 
-/// What one who waited is told.
+/// The message that wakes a queued caller.
 enum Turn<Q, A> {
-    /// With those for others on the same event loop, which are to be passed on.
+    /// The caller's response, and responses that it must forward to other callers on its event loop.
     Answer(A, Vec<Answered<Q, A>>),
-    /// It is for them to ask.
+    /// A lane: the caller must run the next batch.
     Lane(Lane<Q, A>),
 }
 
-/// An answer, and whom it is for.
+/// A response and its recipient.
 type Answered<Q, A> = (Waiting<Q, A>, A);
 
-/// The right to run a batch.
+/// A permit to run one batch. Dropping it passes it to a queued caller, if there is one.
 struct Lane<Q, A>(Option<Arc<Mutex<State<Q, A>>>>);
 
 impl<Q, A> Default for Batcher<Q, A> {
@@ -109,27 +113,27 @@ impl<Q, A> State<Q, A> {
         (1 + self.took / 1000).min(MOST_LANES)
     }
 
-    /// How long a batch took.
+    /// Adds a batch's latency to the moving average.
     fn learn(&mut self, took: Duration) {
         let took = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
         self.took = self.took - self.took / 8 + took / 8;
     }
 
-    /// Whether a batch would take no more.
+    /// Returns true if enough requests are queued to fill a batch.
     fn is_full(&self) -> bool {
         self.waiting.len() >= MOST - 1
     }
 }
 
 impl Expected {
-    /// Gives up those who were answered too long ago.
+    /// Stops expecting callers if the latest response is too old.
     fn forget(&mut self, now: Instant) {
         if self.last.is_none_or(|last| now - last >= RECENT) {
             self.away = 0;
         }
     }
 
-    /// So many more were answered.
+    /// Records that `count` more callers have received a response.
     fn answer(&mut self, now: Instant, count: usize) {
         self.forget(now);
         self.last = Some(now);
@@ -137,7 +141,7 @@ impl Expected {
         self.answered = self.away;
     }
 
-    /// How often a batch that begins is to look for them.
+    /// Counts a new batch and returns how many times it may poll for expected callers.
     fn looks(&mut self, now: Instant) -> u32 {
         self.forget(now);
         self.begun = self.begun.wrapping_add(1);
@@ -150,7 +154,8 @@ impl Expected {
         }
     }
 
-    /// They were looked for, so often at most.
+    /// Updates the backoff after a wait that was allowed the given number of polls. The wait was successful if at least
+    /// half of the callers returned.
     fn looked(&mut self, looks: u32) {
         if self.away * 2 <= self.answered {
             self.vain = 0;
@@ -161,7 +166,7 @@ impl Expected {
 }
 
 impl Regulars {
-    /// One of them, or somebody else, asks.
+    /// Records a new request. Callers are not identified, so any request counts as a returning caller.
     fn came(&self) {
         let mut expected = self.0.lock();
         expected.away = expected.away.saturating_sub(1);
@@ -169,14 +174,14 @@ impl Regulars {
 }
 
 impl<Q, A> Batcher<Q, A> {
-    /// One of those between which these go to and fro.
+    /// Creates a batcher that shares its expected callers with other batchers.
     pub(super) fn among(regulars: Arc<Regulars>) -> Self {
         Batcher { state: Arc::new(Mutex::new(State::new())), regulars }
     }
 }
 
 impl<Q: Clone, A> Batcher<Q, A> {
-    /// The answer to a request; `run` answers several, in their order.
+    /// Submits a request and returns its response. `run` executes a batch and returns the responses in request order.
     pub(super) async fn ask<F: Future<Output = Vec<A>>>(&self, request: Q, run: impl Fn(Vec<Q>) -> F) -> A {
         self.regulars.came();
         loop {
@@ -188,7 +193,7 @@ impl<Q: Clone, A> Batcher<Q, A> {
                         return answer;
                     }
                     Ok(Turn::Lane(lane)) => lane,
-                    // Whoever has asked for this one, too, is gone.
+                    // The caller that was running this request's batch was cancelled. Resubmit the request.
                     Err(_) => continue,
                 },
             };
@@ -219,7 +224,7 @@ impl<Q: Clone, A> Batcher<Q, A> {
         Err(coming)
     }
 
-    /// Waits for the regulars, as long as they come.
+    /// Waits for expected callers as long as they keep arriving.
     async fn wait(&self) {
         let mut since = Instant::now();
         let looks = self.regulars.0.lock().looks(since);
@@ -231,7 +236,7 @@ impl<Q: Clone, A> Batcher<Q, A> {
             tokio::task::yield_now().await;
             let is_full = self.state.lock().is_full();
             let (mut expected, now) = (self.regulars.0.lock(), Instant::now());
-            // They come, or others were answered meanwhile.
+            // Restart the timeout if a caller returned or more responses were sent.
             if expected.away != away {
                 (away, since) = (expected.away, now);
             }
@@ -241,7 +246,8 @@ impl<Q: Clone, A> Batcher<Q, A> {
         }
     }
 
-    /// Requests that go together, and who waits for all but the first.
+    /// Takes a batch from the queue. Returns its requests, starting with `first`, and the callers waiting for the
+    /// others.
     fn batch(&self, first: Q) -> (Vec<Q>, Vec<Waiting<Q, A>>) {
         let mut state = self.state.lock();
         let count = state.waiting.len().min(MOST - 1);
@@ -255,7 +261,7 @@ impl<Q: Clone, A> Batcher<Q, A> {
     }
 }
 
-/// Tells those who wait on this event loop, and one on each other, who tells the rest there.
+/// Delivers responses directly to callers on this event loop, and through one forwarding caller on each other loop.
 fn spread<Q, A>(answers: impl Iterator<Item = Answered<Q, A>>) {
     let here = event_loop();
     let mut elsewhere: Vec<Vec<Answered<Q, A>>> = vec![];
@@ -274,10 +280,10 @@ fn spread<Q, A>(answers: impl Iterator<Item = Answered<Q, A>>) {
     }
 }
 
-/// Tells one who waits, who tells the others.
+/// Sends a response to one caller, together with the responses that it must forward.
 fn tell<Q, A>((mut one, mut answer): Answered<Q, A>, mut others: Vec<Answered<Q, A>>) {
     while let Err(Turn::Answer(_, back)) = one.told.send(Turn::Answer(answer, others)) {
-        // Nobody waits there any more, so it is up to the next.
+        // The recipient was cancelled, so the next one has to forward the responses.
         others = back;
         let Some(next) = others.pop() else { return };
         (one, answer) = next;
@@ -301,7 +307,7 @@ impl<Q, A> Drop for Lane<Q, A> {
             let Some((_, next)) = next else { return };
             match next.told.send(Turn::Lane(Lane(Some(batcher)))) {
                 Ok(()) => return,
-                // Gone, so it is the next one's.
+                // That caller was cancelled. Offer the lane to the next one.
                 Err(Turn::Lane(mut lane)) => match lane.0.take() {
                     Some(back) => batcher = back,
                     None => return,
@@ -318,14 +324,14 @@ mod tests {
     use futures::FutureExt as _;
     use tokio::sync::Semaphore;
 
-    /// Answers with the request and the size of its batch, when it is let.
+    /// Waits for a permit, then responds to each request with its value and the batch size.
     async fn sized(gate: &Semaphore, requests: Vec<u32>) -> Vec<(u32, usize)> {
-        gate.acquire().await.expect("the gate stays").forget();
+        gate.acquire().await.expect("the semaphore is never closed").forget();
         let size = requests.len();
         requests.into_iter().map(|request| (request, size)).collect()
     }
 
-    /// Has the first one begin before the others come.
+    /// Polls `first` until it has started its batch, before any other request arrives.
     fn begins(first: &mut (impl Future + Unpin)) {
         assert!((0..2).all(|_| (&mut *first).now_or_never().is_none()));
     }
@@ -362,7 +368,7 @@ mod tests {
             })
         };
         let twice = (0..4).map(async |n| (ask(n).await, ask(n).await));
-        // The first one goes alone, and then with the others; these go again without it.
+        // The first caller runs alone, and then with the other three. Their second requests form a third batch.
         assert_eq!(futures::future::join_all(twice).await, [(1, 4), (4, 3), (4, 3), (4, 3)]);
     }
 
@@ -377,11 +383,11 @@ mod tests {
             waited += u32::from(looks == LOOKS);
         }
         assert!((10..20).contains(&waited), "{waited}");
-        // Half of them come.
+        // Half of the callers return.
         expected.away = 4;
         expected.looked(1);
         assert_eq!(expected.looks(now), LOOKS);
-        // They have all had their time.
+        // The callers are no longer expected.
         assert_eq!(expected.looks(now + RECENT), 0);
     }
 
@@ -408,7 +414,7 @@ mod tests {
         for one in &mut asked[1..] {
             assert!(one.now_or_never().is_none());
         }
-        // One runs, five wait. It goes, so the second is to lead the others; it goes as well, and so does the third.
+        // One caller is running and five are queued. Cancel the first three, so that the lane passes to the fourth.
         (0..3).for_each(|_| drop(asked.remove(0)));
         gate.add_permits(6);
         let answers = futures::future::join_all(asked).await;
@@ -416,9 +422,9 @@ mod tests {
         assert_eq!(batcher.state.lock().taken, 0);
     }
 
-    /// Answers with the first of the batch, when it is let.
+    /// Waits for a permit, then responds to each request with the first request of the batch.
     async fn led(gate: &Semaphore, requests: Vec<u32>) -> Vec<u32> {
-        gate.acquire().await.expect("the gate stays").forget();
+        gate.acquire().await.expect("the semaphore is never closed").forget();
         vec![requests[0]; requests.len()]
     }
 
@@ -432,14 +438,14 @@ mod tests {
             }
         };
         let begun = std::sync::Barrier::new(2);
-        let event_loop = || tokio::runtime::Builder::new_current_thread().build().expect("an event loop");
+        let event_loop = || tokio::runtime::Builder::new_current_thread().build().expect("the runtime should start");
         let (here, there) = std::thread::scope(|scope| {
             let here = scope.spawn(|| {
                 event_loop().block_on(async {
                     let mut first = Box::pin(ask(0));
                     begins(&mut first);
                     begun.wait();
-                    // They come first, and yet the lane stays here.
+                    // The other loop's requests are queued first, but the lane must stay on this loop.
                     wait_for(3);
                     tokio::join!(first, ask(1))
                 })
@@ -450,7 +456,7 @@ mod tests {
             });
             wait_for(4);
             gate.add_permits(2);
-            (here.join().expect("it does not panic"), there.join().expect("it does not panic"))
+            (here.join().expect("the thread should not panic"), there.join().expect("the thread should not panic"))
         });
         assert_eq!((here, there), ((0, 1), (1, 1, 1)));
     }
@@ -460,10 +466,12 @@ mod tests {
         let (senders, mut receivers): (Vec<_>, Vec<_>) = (0..4).map(|_| oneshot::channel::<Turn<(), u32>>()).unzip();
         receivers.remove(3);
         let mut answers: Vec<_> = senders.into_iter().map(|told| Waiting { at: None, told }).zip(0..).collect();
-        let first = answers.pop().expect("there are four");
+        let first = answers.pop().expect("there are four responses");
         tell(first, answers);
         let told: Vec<_> = receivers.iter_mut().map(|one| one.try_recv().ok()).collect();
-        let [None, None, Some(Turn::Answer(2, others))] = &told[..] else { panic!("the next one is told") };
+        let [None, None, Some(Turn::Answer(2, others))] = &told[..] else {
+            panic!("the next caller should receive the responses")
+        };
         assert_eq!(others.iter().map(|(_, answer)| *answer).collect::<Vec<_>>(), [0, 1]);
     }
 

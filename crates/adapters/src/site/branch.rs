@@ -1,56 +1,56 @@
-//! What a branch keeps of its transaction at a database, whatever the engine: what that is for, its savepoints, its first failure.
+//! The engine-independent state of a branch at an external database: its phase, savepoints and first error.
 //!
-//! Invariant: a savepoint, or the return to one, is among the [`State::outstanding`] commands until the server is told of it; a transaction
-//! that begins anew is told of all savepoints again.
+//! Invariant: a savepoint, or a rollback to one, is queued until [`State::outstanding`] returns it for sending. All
+//! savepoints are queued again when a new server transaction starts.
 
 use super::name::SiteName;
 use atoll_model::{Error, ErrorKind, Result, Table, Timestamp};
 use atoll_ports::site::BranchOptions;
 use std::sync::Arc;
 
-/// What the transaction at the server is for.
+/// The kind of transaction that is open on the server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// There is none.
+    /// No transaction is open.
     Idle,
-    /// One statement's reads in `ReadCommitted`.
+    /// A transaction for the reads of one statement under `ReadCommitted`.
     Reading,
-    /// Everything.
+    /// The main transaction, which runs all remaining reads and writes of the branch.
     Writing,
 }
 
 #[derive(Clone, Copy)]
 struct Savepoint {
-    /// The server knows it.
+    /// True if the savepoint has been sent to the server.
     sent: bool,
-    /// Something had been written by then.
+    /// True if the branch had written before the savepoint.
     wrote: bool,
 }
 
-/// What a return to a savepoint means for the server.
+/// The effect on the server of a rollback to a savepoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Return {
-    /// It has done nothing since.
+    /// The server has nothing to undo.
     Unnoticed,
-    /// It has to return as well.
+    /// The server must also roll back to the savepoint.
     AtServer,
 }
 
-/// The state of a branch whose transaction is on a link `L`.
+/// The state of a branch whose transaction runs on a connection of type `L`.
 pub(super) struct State<L, R> {
     pub(super) link: Option<Arc<L>>,
     pub(super) phase: Phase,
-    /// A new statement has begun since the reading transaction.
+    /// True if a new statement has started since the read transaction began.
     pub(super) stale: bool,
-    /// What the engine keeps of the branch's reads.
+    /// Engine-specific state for the branch's reads.
     pub(super) reads: R,
     pub(super) wrote: bool,
     pub(super) locked: bool,
     pub(super) snapshot: Timestamp,
     savepoints: Vec<Savepoint>,
-    /// A savepoint that the server has to return to before anything else.
+    /// The savepoint that the server must roll back to before any other command.
     back_to: Option<usize>,
-    /// The first failure, after which only a rollback is possible.
+    /// The first error. Once it is set, only a rollback is allowed.
     failed: Option<Error>,
     ended: bool,
 }
@@ -72,39 +72,41 @@ impl<L, R: Default> State<L, R> {
         }
     }
 
-    /// Makes sure that the branch can go on.
+    /// Returns an error if the branch has ended or failed.
     pub(super) fn check(&self) -> Result<()> {
         if self.ended {
             return Err(ended());
         }
-        // Several scans of a statement share the branch, and its client hears of any: so each of them says what is wrong.
+        // The scans of a statement share the branch, and the client may see the error of any of them. Each must
+        // therefore report the original error.
         self.failed.clone().map_or(Ok(()), Err)
     }
 
-    /// Notes a failure, and gives what is to be told: where the server only says that there was one before, that one.
+    /// Records an error and returns the one to report. `InFailedTransaction` is replaced by the branch's first error.
     pub(super) fn fail(&mut self, error: Error) -> Error {
         let first = self.failed.get_or_insert_with(|| error.clone());
         if error.kind() == ErrorKind::InFailedTransaction { first.clone() } else { error }
     }
 
-    /// Takes the reading transaction out, and tells whether it is an earlier statement's.
+    /// Takes the read transaction's connection. The flag is true if the transaction belongs to an earlier statement.
     pub(super) fn take_reading(&mut self) -> (Option<Arc<L>>, bool) {
         (self.link.take(), std::mem::take(&mut self.stale))
     }
 
-    /// This is the reading transaction.
+    /// Sets the connection of the read transaction.
     pub(super) fn read_in(&mut self, link: Arc<L>) -> Result<Arc<L>> {
         self.go_on_in(Phase::Reading, link)
     }
 
-    /// This is the transaction for everything, which has just begun.
+    /// Sets the connection of the main transaction, which has just begun, and queues all savepoints for it.
     pub(super) fn write_in(&mut self, link: Arc<L>) -> Result<Arc<L>> {
         self.back_to = None;
         self.savepoints.iter_mut().for_each(|savepoint| savepoint.sent = false);
         self.go_on_in(Phase::Writing, link)
     }
 
-    /// The branch may have been rolled back while the connection was waited for. Nobody would end this transaction then.
+    /// Sets the phase and the connection. Fails if the branch was rolled back while waiting for the connection, because
+    /// the new transaction would never be ended.
     fn go_on_in(&mut self, phase: Phase, link: Arc<L>) -> Result<Arc<L>> {
         if self.ended {
             return Err(ended());
@@ -113,17 +115,17 @@ impl<L, R: Default> State<L, R> {
         Ok(self.link.insert(link).clone())
     }
 
-    /// The transaction for everything, once there is one.
+    /// Returns the connection of the main transaction, if that has started.
     pub(super) fn writing(&self) -> Option<&Arc<L>> {
         self.link.as_ref().filter(|_| self.phase == Phase::Writing)
     }
 
     pub(super) fn has_locks(&self) -> bool {
-        // What failed to begin a transaction that locks has locked nothing.
+        // A locking request holds no locks if the main transaction failed to start.
         self.wrote || self.locked && self.phase == Phase::Writing
     }
 
-    /// Ends the branch, and takes its transaction out.
+    /// Marks the branch as ended and takes its connection.
     pub(super) fn end(&mut self) -> Option<Arc<L>> {
         self.ended = true;
         self.link.take()
@@ -134,7 +136,7 @@ impl<L, R: Default> State<L, R> {
         self.savepoints.len() as u64 - 1
     }
 
-    /// Returns to a savepoint, if there is such a one.
+    /// Rolls back to a savepoint. Returns `None` if it does not exist.
     pub(super) fn rollback_to(&mut self, savepoint: u64) -> Option<Return> {
         let at = usize::try_from(savepoint).ok()?;
         let Savepoint { sent, wrote } = *self.savepoints.get(at)?;
@@ -152,12 +154,12 @@ impl<L, R: Default> State<L, R> {
         Some(Return::Unnoticed)
     }
 
-    /// The return to a savepoint that the server has yet to make.
+    /// Takes the pending `ROLLBACK TO SAVEPOINT` command, if any.
     pub(super) fn returning(&mut self) -> Option<String> {
         self.back_to.take().map(|at| format!("ROLLBACK TO SAVEPOINT s{at}"))
     }
 
-    /// What the server has to be told of savepoints first, if anything.
+    /// Takes the pending savepoint commands, which must be sent before the next statement.
     pub(super) fn outstanding(&mut self) -> Option<String> {
         let mut commands = Vec::from_iter(self.returning());
         for (at, savepoint) in self.savepoints.iter_mut().enumerate().filter(|(_, s)| !s.sent) {
@@ -168,7 +170,7 @@ impl<L, R: Default> State<L, R> {
     }
 }
 
-/// Makes sure that a branch may write.
+/// Checks that the branch is not read-only.
 pub(super) fn may_write(options: &BranchOptions, table: &Table) -> Result<()> {
     if !options.read_only {
         return Ok(());
@@ -177,15 +179,15 @@ pub(super) fn may_write(options: &BranchOptions, table: &Table) -> Result<()> {
     Err(Error::new(ErrorKind::ReadOnlyTransaction, message))
 }
 
-/// A call has come after the end.
+/// Returns the error for a call on a branch that has ended.
 pub(super) fn ended() -> Error {
     Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }
 
-/// A commit was sent, and no answer came.
+/// Returns the error for a commit that was sent but got no response.
 pub(super) fn lost_commit(site: &SiteName) -> Error {
-    let message = format!("site \"{}\" was lost during a commit, whose outcome is not known", site.0);
+    let message = format!("connection to site \"{}\" was lost during a commit, whose outcome is not known", site.0);
     Error::new(ErrorKind::StatementCompletionUnknown, message)
-        .hint("Look at the data before trying again.")
+        .hint("Check whether the transaction committed before retrying it.")
         .indeterminate()
 }

@@ -1,13 +1,14 @@
-//! Changes of rows, sorted into few statements: deletions first, then updates, then insertions, as the port has it.
+//! Groups row changes into few statements: deletes, then updates, then inserts, as the site interface specifies.
 //!
-//! A server checks a unique index after each row, Atoll after each call: two rows may exchange their values. So updates that change unique
-//! values, when there are several, are a deletion of all the old rows and an insertion of the new ones.
+//! A server checks a unique index after each row. Atoll checks it after each call, so two rows may swap their values.
+//! If several updates change unique values, they are therefore executed by deleting all the old rows and inserting the
+//! new ones.
 
 use super::orders;
 use atoll_model::{Error, ErrorKind, Result, Row, Table, Value};
 use atoll_ports::site::RowChange;
 
-/// Changes by what they are.
+/// Row changes grouped by operation.
 pub(super) struct Sorted<'a> {
     pub(super) deletes: Vec<&'a Row>,
     pub(super) updates: Vec<(&'a Row, &'a Row)>,
@@ -16,7 +17,7 @@ pub(super) struct Sorted<'a> {
 }
 
 impl<'a> Sorted<'a> {
-    /// Sorts changes of a table.
+    /// Groups the changes to a table by operation.
     pub(super) fn of(table: &Table, changes: &'a [RowChange]) -> Result<Self> {
         let unique = orders::unique_positions(table)?;
         let mut sorted = Sorted { deletes: vec![], updates: vec![], inserts: vec![], unique };
@@ -40,7 +41,7 @@ impl<'a> Sorted<'a> {
         Ok(sorted)
     }
 
-    /// Rows that bring values of unique orders.
+    /// Returns the rows that add new values to the primary key or a unique index.
     pub(super) fn coming(&self) -> Vec<&'a Row> {
         let moved = self.updates.iter().filter(|(old, new)| differs(&self.unique, old, new)).map(|(_, new)| *new);
         self.inserts.iter().copied().chain(moved).collect()
@@ -51,12 +52,12 @@ fn differs(positions: &[usize], old: &Row, new: &Row) -> bool {
     positions.iter().any(|at| !old[*at].matches(&new[*at]))
 }
 
-/// Bytes of a row, about.
+/// Returns the approximate size of a row in bytes.
 pub(super) fn size(row: &Row) -> usize {
     row.iter().map(Value::size).sum()
 }
 
-/// What a statement may have at most.
+/// The size limits of one statement.
 #[derive(Clone, Copy)]
 pub(super) struct Chunks {
     pub(super) rows: usize,
@@ -64,7 +65,7 @@ pub(super) struct Chunks {
 }
 
 impl Chunks {
-    /// Runs of rows that are not too many and not too large together.
+    /// Splits `rows` into chunks within the limits. A row that exceeds the byte limit gets its own chunk.
     pub(super) fn chunks<T>(self, rows: &[T], size: impl Fn(&T) -> usize) -> Vec<&[T]> {
         let (mut chunks, mut rest) = (vec![], rows);
         while !rest.is_empty() {
@@ -82,18 +83,18 @@ impl Chunks {
     }
 }
 
-/// Whether a statement has touched as many rows as it was given.
+/// Checks that a statement affected the expected number of rows.
 ///
 /// # Errors
-/// `SerializationFailure`: the transaction has lost its locks.
+/// `SerializationFailure` if the counts differ, which means that the transaction has lost its locks.
 pub(super) fn expect(table: &Table, touched: u64, rows: usize) -> Result<()> {
     if touched == rows as u64 {
         return Ok(());
     }
     Err(Error::new(
         ErrorKind::SerializationFailure,
-        format!("{rows} rows of table \"{}\" should have been written, {touched} were there", table.name),
+        format!("expected to write {rows} rows of table \"{}\", but found {touched}", table.name),
     )
-    .hint("Run the transaction again.")
+    .hint("Retry the transaction.")
     .table(&table.name))
 }

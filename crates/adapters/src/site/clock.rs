@@ -1,20 +1,20 @@
-//! Times for sites whose servers have no timestamps of commits to give.
+//! Generates timestamps for sites whose servers do not provide commit timestamps.
 
 use atoll_model::Timestamp;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A clock near wall time.
+/// A monotonic clock that stays close to wall-clock time.
 #[derive(Default)]
 pub(super) struct Clock(AtomicU64);
 
 impl Clock {
-    /// Takes note of another clock's time, which is past.
+    /// Advances the clock to at least `time`, a timestamp from another clock.
     pub(super) fn seen(&self, time: Timestamp) {
         self.0.fetch_max(time.0, Ordering::Relaxed);
     }
 
-    /// A time that no earlier call has got.
+    /// Returns a unique timestamp.
     pub(super) fn now(&self) -> Timestamp {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
         let now = u64::try_from(now).unwrap_or(u64::MAX);

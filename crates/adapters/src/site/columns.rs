@@ -1,6 +1,6 @@
-//! Arrow columns in the making, of rows that come from a server.
+//! Builds Arrow columns from the rows that a server returns.
 //!
-//! Invariant: a column's Arrow type is [`SqlType::arrow`] of its type.
+//! Invariant: a column's Arrow type is [`SqlType::arrow`] of its SQL type.
 
 use arrow_array::builder::{
     BinaryBuilder, BooleanBuilder, IntervalMonthDayNanoBuilder, PrimitiveBuilder, StringBuilder,
@@ -15,7 +15,7 @@ use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value};
 use std::sync::Arc;
 
-/// Rows on their way into a batch.
+/// A builder for one record batch.
 pub(super) struct Batch {
     schema: SchemaRef,
     pub(super) columns: Vec<ColumnBuilder>,
@@ -23,15 +23,15 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// An empty one, for columns of these types.
+    /// Creates an empty builder for columns of the given types.
     pub(super) fn new(schema: SchemaRef, types: &[SqlType]) -> Self {
         Batch { schema, columns: types.iter().map(ColumnBuilder::new).collect(), rows: 0 }
     }
 
-    /// Adds a row of values.
+    /// Appends a row.
     ///
     /// # Errors
-    /// `Internal` when one is none of its column's type.
+    /// `Internal` if a value does not match its column's type.
     pub(super) fn push_values<'a>(&mut self, values: impl Iterator<Item = &'a Value>) -> Result<()> {
         for (column, value) in self.columns.iter_mut().zip(values) {
             column.push_value(value)?;
@@ -40,25 +40,25 @@ impl Batch {
         Ok(())
     }
 
-    /// Rows in it.
+    /// Returns the number of rows appended so far.
     pub(super) fn rows(&self) -> usize {
         self.rows
     }
 
-    /// The batch.
+    /// Builds the record batch.
     pub(super) fn finish(self) -> Result<RecordBatch> {
         let columns = self.columns.into_iter().map(ColumnBuilder::finish).collect();
         of_columns(self.schema, columns, self.rows)
     }
 }
 
-/// A batch of whole columns, or of no columns and so many rows.
+/// Builds a record batch from finished columns. `rows` gives the row count even if there are no columns.
 pub(super) fn of_columns(schema: SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     RecordBatch::try_new_with_options(schema, columns, &RecordBatchOptions::new().with_row_count(Some(rows)))
-        .map_err(|e| Error::internal(format!("a batch from a site: {e}")))
+        .map_err(|e| Error::internal(format!("could not build record batch from site data: {e}")))
 }
 
-/// Batches of so many rows without columns, no more than `size` in each.
+/// Returns batches without columns that have `rows` rows in total and at most `size` rows each.
 pub(super) fn of_no_columns(schema: SchemaRef, rows: usize, size: usize) -> impl Iterator<Item = Result<RecordBatch>> {
     let mut left = rows;
     std::iter::from_fn(move || {
@@ -68,12 +68,12 @@ pub(super) fn of_no_columns(schema: SchemaRef, rows: usize, size: usize) -> impl
     })
 }
 
-/// The Arrow schema of columns with these names, types and whether they may be NULL.
+/// Builds an Arrow schema from `(name, type, nullable)` tuples.
 pub(super) fn schema<'a>(columns: impl Iterator<Item = (&'a str, &'a SqlType, bool)>) -> SchemaRef {
     Arc::new(Schema::new(columns.map(|(name, ty, nullable)| ty.field(name, nullable)).collect::<Vec<_>>()))
 }
 
-/// A column in the making.
+/// A builder for one Arrow column.
 pub(super) enum ColumnBuilder {
     Bool(BooleanBuilder),
     Int2(PrimitiveBuilder<Int16Type>),
@@ -97,7 +97,7 @@ fn primitive<T: ArrowPrimitiveType>(ty: &SqlType) -> PrimitiveBuilder<T> {
 }
 
 impl ColumnBuilder {
-    /// An empty one.
+    /// Creates an empty builder for the given type.
     pub(super) fn new(ty: &SqlType) -> Self {
         match ty {
             SqlType::Bool => ColumnBuilder::Bool(BooleanBuilder::new()),
@@ -127,10 +127,10 @@ impl ColumnBuilder {
         }
     }
 
-    /// Adds a value.
+    /// Appends a value.
     ///
     /// # Errors
-    /// `Internal` when it is none of the column's type.
+    /// `Internal` if the value does not match the column's type.
     pub(super) fn push_value(&mut self, value: &Value) -> Result<()> {
         match (self, value) {
             (builder, Value::Null) => builder.push_null(),
@@ -154,7 +154,9 @@ impl ColumnBuilder {
             (ColumnBuilder::Date(b), Value::Date(v)) => b.append_value(*v),
             (ColumnBuilder::Time(b), Value::Time(v)) => b.append_value(*v),
             (ColumnBuilder::Instant(b), Value::Timestamp(v) | Value::TimestampTz(v)) => b.append_value(*v),
-            (_, value) => return Err(Error::internal(format!("{value:?} is of another type than its column"))),
+            (_, value) => {
+                return Err(Error::internal(format!("value {value:?} does not match the type of its column")));
+            }
         }
         Ok(())
     }
@@ -181,7 +183,7 @@ impl ColumnBuilder {
         }
     }
 
-    /// The column.
+    /// Builds the array.
     pub(super) fn finish(self) -> ArrayRef {
         match self {
             ColumnBuilder::Bool(mut b) => Arc::new(b.finish()),

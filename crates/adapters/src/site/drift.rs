@@ -1,56 +1,59 @@
-//! What is said of a site's table that is otherwise than the definition, whatever the engine.
+//! Engine-independent reports of schema drift: differences between a site's table and its definition in the catalog.
 //!
-//! Invariant: a copy is readable unless a column of the definition is not there, or of another type, or one of the key is compared otherwise.
+//! Invariant: a replica is readable unless a defined column is missing or has another type, or a key column is compared
+//! differently.
 
 use super::name::SiteName;
 use super::orders;
 use atoll_model::{Column, Error, ErrorKind, Result, Table};
 use atoll_ports::site::Drift;
 
-/// Why a table of a site is not adopted.
+/// Returns the error for a table that cannot be adopted, with the first difference as its detail.
 pub(super) fn refused(relation: &str, site: &SiteName, table: &Table, first: Drift) -> Error {
     Error::new(
         ErrorKind::DatatypeMismatch,
-        format!("{relation} at site \"{}\" does not fit table \"{}\"", site.0, table.name),
+        format!("{relation} at site \"{}\" does not match the definition of table \"{}\"", site.0, table.name),
     )
     .detail(first.detail)
     .table(&table.name)
 }
 
-/// There is no table.
+/// Reports a missing table.
 pub(super) fn of_table(relation: &str) -> Drift {
     Drift { object: relation.to_owned(), detail: "There is no such table.".into(), readable: false }
 }
 
-/// There is no such column.
+/// Reports a missing column.
 pub(super) fn of_missing_column(name: &str) -> Drift {
     Drift { object: name.to_owned(), detail: format!("It has no column \"{name}\"."), readable: false }
 }
 
-/// There is a column that the definition has not.
+/// Reports a column that is not in the definition.
 pub(super) fn of_other_column(name: &str) -> Drift {
-    Drift { object: name.to_owned(), detail: format!("It has a column \"{name}\" more."), readable: true }
+    Drift { object: name.to_owned(), detail: format!("It has an extra column \"{name}\"."), readable: true }
 }
 
-/// A column's type is another one.
+/// Reports a column of the wrong type.
 pub(super) fn of_type(column: &Column, shown: &str) -> Drift {
     let Column { name, ty, .. } = column;
     let detail = format!("Its column \"{name}\" is of type {shown} instead of {ty}.");
     Drift { object: name.clone(), detail, readable: false }
 }
 
-/// Something else about a column.
+/// Reports any other difference in a column. The replica remains readable.
 pub(super) fn of_column(name: &str, what: &str) -> Drift {
     Drift { object: name.to_owned(), detail: format!("Its column \"{name}\" {what}"), readable: true }
 }
 
-/// A column is compared otherwise than in Atoll: if it is part of the key, ranges of keys are other rows there.
+/// Reports a column that the site compares differently from Atoll. A key column makes the replica unreadable, because
+/// key ranges would select different rows.
 pub(super) fn of_comparison(is_key: bool, name: &str, what: &str) -> Drift {
     Drift { readable: !is_key, ..of_column(name, what) }
 }
 
-/// The orders of a definition for which the site has no index: those in which values must not come twice, and if `all` the others as well.
-/// An index of the site is whether it is unique, and its columns by their names there.
+/// Reports the unique indexes that are missing at the site, and also the non-unique ones if `all` is true.
+///
+/// `found` lists the site's indexes, each as a uniqueness flag and the site's names for its columns.
 pub(super) fn of_indexes(
     table: &Table,
     all: bool,
@@ -64,7 +67,7 @@ pub(super) fn of_indexes(
     let mut demand = |is_unique: bool, order: Vec<usize>| {
         let there = names(&order, &site_name);
         let is_there = found.iter().any(|(unique, columns)| match is_unique {
-            // For what is unique, any order will do.
+            // Column order does not matter for uniqueness.
             true => *unique && columns.len() == there.len() && there.iter().all(|name| columns.contains(name)),
             false => *columns == there,
         });
@@ -75,7 +78,7 @@ pub(super) fn of_indexes(
             missing.push(Drift { object: format!("({columns})"), detail, readable: true });
         }
     };
-    // A hidden key is an order in which values must not come twice, too.
+    // A hidden key also needs a unique index.
     let key = table.has_hidden_key().then(|| table.key_positions());
     for order in orders::unique(table)?.into_iter().map(|(_, order)| order).chain(key) {
         demand(true, order);

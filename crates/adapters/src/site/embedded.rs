@@ -1,10 +1,11 @@
-//! The embedded engine as sites: all of them in one [`Store`], so that they are one participant of a transaction and a commit
-//! over several of them is one durable write.
+//! Implements sites on the embedded storage engine. All embedded sites share one [`Store`], so they form one
+//! participant and a commit across several of them is one durable write.
 //!
-//! Invariant: a site's key space is named by the site's id, which is never reused; renaming a site changes nothing here.
+//! Invariant: a site's key space is named after the site's id, which is never reused. Renaming a site has no effect
+//! here.
 //!
-//! Whatever is done here is done in the name of an epoch: that of the coordinator for whom the site was asked for
-//! ([`EmbeddedEngine::site_in`]). The store refuses those that are over.
+//! Every operation carries the epoch of the coordinator for which the site was opened ([`EmbeddedEngine::site_in`]).
+//! The store rejects outdated epochs.
 
 mod groups;
 mod leaderless;
@@ -32,7 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Name of the key space of the node's own values.
+/// The name of the key space for node metadata.
 const META: &str = "meta";
 
 /// All embedded sites of one process.
@@ -42,19 +43,20 @@ pub struct EmbeddedEngine {
     meta: Arc<Space>,
     columns: Arc<ColumnCache>,
     spaces: RwLock<HashMap<SiteId, Arc<Space>>>,
-    /// The layout of each table's newest version that was seen. One entry per table, so bounded by the catalog.
+    /// The codec of the latest version seen of each table. There is one entry for each table, so the catalog bounds the
+    /// size.
     codecs: RwLock<HashMap<RelationId, Arc<TableCodec>>>,
-    /// The sites behave as if they were down.
+    /// True if the sites behave as if they were down.
     is_offline: AtomicBool,
     /// See [`EmbeddedEngine::mark_leaderless_replicas_stale`].
     stale_mark: AtomicU64,
 }
 
 impl EmbeddedEngine {
-    /// The engine over an open store, with so many bytes for columns kept in memory.
+    /// Creates the engine on an open store. `column_cache` is the size of the in-memory column cache in bytes.
     ///
     /// # Errors
-    /// Those of files.
+    /// Any I/O error from the store.
     pub fn new(store: Arc<Store>, participant: ParticipantId, column_cache: u64) -> Result<Arc<Self>> {
         let meta = store.space(META)?;
         let stale_mark = AtomicU64::new(leaderless::stored_stale_mark(&store, &meta)?);
@@ -70,33 +72,38 @@ impl EmbeddedEngine {
         }))
     }
 
-    /// The store beneath.
+    /// Returns the underlying store.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
-    /// The site with this id, created at the first use, for what the process does in no coordinator's name.
+    /// Returns the site with the given id, creating it on first use. Its operations are not tied to a coordinator's
+    /// epoch.
     ///
     /// # Errors
-    /// Those of files.
+    /// Any I/O error from the store.
     pub fn site(self: &Arc<Self>, id: SiteId) -> Result<Arc<dyn Site>> {
         self.site_in(id, 0)
     }
 
-    /// As [`EmbeddedEngine::site`], for the coordinator of an epoch that was admitted. When the epoch is over, the site's branches neither commit
-    /// nor prepare nor lock, and it finishes nothing: all that fails with `CoordinatorChanged`.
+    /// Like [`EmbeddedEngine::site`], but for the coordinator of an admitted epoch.
+    ///
+    /// Once the epoch has ended, committing, preparing, locking and finishing prepared transactions fail with
+    /// `CoordinatorChanged`.
     ///
     /// # Errors
-    /// As there.
+    /// Any I/O error from the store.
     pub fn site_in(self: &Arc<Self>, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
         self.space(id)?;
         Ok(Arc::new(EmbeddedSite { engine: self.clone(), id, epoch }))
     }
 
-    /// Begins an epoch, durably; all older ones are over when this returns. What was prepared in them stays prepared.
+    /// Durably starts an epoch. All older epochs are fenced when this returns. Their prepared transactions stay
+    /// prepared.
     ///
     /// # Errors
-    /// `CoordinatorChanged` when a newer one has begun; those of files. After others than the first, ask again.
+    /// `CoordinatorChanged` if a newer epoch has started, or an I/O error from the store. Retry after any error but
+    /// `CoordinatorChanged`.
     pub async fn admit(&self, epoch: u64) -> Result<()> {
         self.store.admit(epoch).await
     }
@@ -110,7 +117,7 @@ impl EmbeddedEngine {
     /// Checks that the sites are online.
     ///
     /// # Errors
-    /// `SiteUnavailable`.
+    /// `SiteUnavailable` if they are offline.
     pub fn check_online(&self) -> Result<()> {
         if self.is_offline.load(Ordering::SeqCst) {
             let message = "the sites of this node are offline because its data directory is outdated";
@@ -171,7 +178,7 @@ impl fmt::Debug for EmbeddedEngine {
 struct EmbeddedSite {
     engine: Arc<EmbeddedEngine>,
     id: SiteId,
-    /// Of the coordinator that uses it.
+    /// The epoch of the coordinator that uses the site.
     epoch: u64,
 }
 
@@ -203,7 +210,7 @@ impl Site for EmbeddedSite {
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        // A site whose space cannot be opened has nothing to tell; reading it will say why.
+        // Report empty statistics if the key space cannot be opened. Reading from the site will report the error.
         let Ok(space) = self.engine.space(self.id) else { return FragmentStatistics::default() };
         let size = self.engine.store.fragment_size(&space, fragment.0);
         FragmentStatistics { rows: size.rows, bytes: size.bytes, modifications: size.modifications }
@@ -239,9 +246,9 @@ struct EmbeddedBranch {
     engine: Arc<EmbeddedEngine>,
     txn: Txn,
     wait: kv::LockWait,
-    /// Why a value of the node's own could not be put: the branch must not commit without it.
+    /// The first error from writing node metadata. If it is set, the branch must not commit.
     meta_failure: Mutex<Option<Error>>,
-    /// A call has failed after it had written a part of its rows.
+    /// True if a call failed and may have written only some of its rows.
     failed: AtomicBool,
 }
 
@@ -250,13 +257,13 @@ impl EmbeddedBranch {
         Ok((self.engine.space(replica.site)?, self.engine.codec(&replica.table)?))
     }
 
-    /// As `at`, for reading the snapshot.
+    /// Like `at`, but also checks that the replica is not stale in the transaction's snapshot.
     fn readable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
         self.engine.suspect_copy(replica)?.map_or(Ok(()), |copy| copy.check_snapshot_trusted(&self.txn))?;
         self.at(replica)
     }
 
-    /// As `at`, for locking the newest rows.
+    /// Like `at`, but also checks that the replica is not stale now, as locking the latest rows requires.
     fn lockable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
         self.engine.suspect_copy(replica)?.map_or(Ok(()), |copy| copy.check_trusted(&self.txn))?;
         self.at(replica)
@@ -280,7 +287,7 @@ impl EmbeddedBranch {
         self.noting_failure(outcome)
     }
 
-    /// Notes a failure, after which only a rollback helps.
+    /// Marks the branch as failed if `outcome` is an error. Only a rollback clears the mark.
     fn noting_failure(&self, outcome: Result<()>) -> Result<()> {
         if outcome.is_err() {
             self.failed.store(true, Ordering::Relaxed);
@@ -288,9 +295,10 @@ impl EmbeddedBranch {
         outcome
     }
 
-    /// Rolls back what must not end otherwise.
+    /// Rolls the transaction back and returns an error if the branch has failed.
     fn check(&self) -> Result<()> {
-        let failed = || Error::new(ErrorKind::InFailedTransaction, "the transaction has failed and is rolled back");
+        let failed =
+            || Error::new(ErrorKind::InFailedTransaction, "transaction was rolled back because of an earlier error");
         let failure = self.meta_failure.lock().take().or_else(|| self.failed.load(Ordering::Relaxed).then(failed));
         failure.map_or(Ok(()), |error| {
             self.txn.rollback();
@@ -321,7 +329,7 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn take_snapshot(&self) -> Result<()> {
-        // It was taken when the branch or the statement began.
+        // The snapshot was taken when the branch or the statement began.
         Ok(())
     }
 
@@ -397,12 +405,12 @@ impl Branch for EmbeddedBranch {
         if let Some(copy) = self.engine.suspect_copy(at)? {
             return self.noting_failure(copy.create(&self.txn, self.wait).await);
         }
-        // A stored row says itself which columns it has, and a fragment's key space needs no creation.
+        // Nothing to do: each stored row records its own columns, and a fragment's key space need not be created.
         Ok(())
     }
 
     async fn version(&self, at: &Replica) -> Result<Option<u64>> {
-        // After the snapshot, as the size's documentation asks.
+        // The version must be read after the snapshot was taken.
         let space = self.engine.space(at.site)?;
         let version = self.engine.store.fragment_version(&space, at.fragment.0);
         Ok((version <= self.txn.snapshot()).then_some(version))
@@ -434,7 +442,7 @@ impl Branch for EmbeddedBranch {
     }
 
     fn has_locks(&self) -> bool {
-        // Not what was asked for: of a branch that has got nothing, nothing can be prepared.
+        // Count only granted locks, not requested ones. A branch that holds nothing cannot be prepared.
         self.txn.has_locks() || self.has_writes()
     }
 

@@ -1,36 +1,37 @@
-//! The options that sites of all servers have in common: how many connections, and how long to wait for what.
+//! The options that all external database sites share: pool size and timeouts.
 
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::Capacity;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Limits of a site's connections.
+/// The connection limits of a site.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Limits {
-    /// Connections at most.
+    /// The maximum number of connections.
     pub(super) pool_size: usize,
-    /// How long to wait for a connection while all are taken.
+    /// How long to wait for a connection when all are in use.
     pub(super) pool_timeout: Duration,
-    /// How long a new connection may take.
+    /// The timeout for opening a connection.
     pub(super) connect_timeout: Duration,
-    /// A connection that was idle for so long is tried before it is used.
+    /// The idle time after which a connection is tested before use.
     pub(super) idle_check: Duration,
-    /// After a statement has not been answered for so long, the site is asked whether it is there.
+    /// How long a statement may run without a response before the site is probed for liveness.
     pub(super) busy_check: Duration,
-    /// A connection older than this is not used again.
+    /// The age after which a connection is no longer reused.
     pub(super) max_lifetime: Duration,
 }
 
 impl Limits {
-    /// The options that are read here.
+    /// The names of the options that are parsed here.
     pub(super) const NAMES: [&str; 6] =
         ["pool_size", "pool_timeout", "connect_timeout", "idle_check", "busy_check", "max_lifetime"];
 
-    /// Reads them; `connect_timeout`: what the URL says of it.
+    /// Parses the limits from a site's options. `connect_timeout` is the value in the URL, if any, and serves as the
+    /// default.
     ///
     /// # Errors
-    /// `InvalidParameterValue`, naming the option.
+    /// `InvalidParameterValue`, naming the invalid option.
     pub(super) fn of(options: &BTreeMap<String, String>, connect_timeout: Option<Duration>) -> Result<Self> {
         let time = |name: &str, default: Duration| options.get(name).map_or(Ok(default), |text| duration(name, text));
         Ok(Limits {
@@ -43,13 +44,13 @@ impl Limits {
         })
     }
 
-    /// As the port has it.
+    /// Returns the pool's size and timeout as a [`Capacity`].
     pub(super) fn capacity(&self) -> Capacity {
         Capacity { branches: self.pool_size, patience: self.pool_timeout }
     }
 }
 
-/// An option is wrong.
+/// Returns the error for an invalid option.
 pub(super) fn invalid(message: String) -> Error {
     Error::new(ErrorKind::InvalidParameterValue, message)
 }
@@ -62,7 +63,7 @@ fn pool_size(text: Option<&String>) -> Result<usize> {
     }
 }
 
-/// A number with `ms`, `s` or `min`; without, seconds.
+/// Parses a positive number with the unit `ms`, `s` or `min`. The default unit is seconds.
 fn duration(name: &str, text: &str) -> Result<Duration> {
     let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let unit = match text[split..].trim() {
@@ -73,6 +74,6 @@ fn duration(name: &str, text: &str) -> Result<Duration> {
     };
     match text[..split].parse::<u32>() {
         Ok(n) if n > 0 && unit > 0 => Ok(Duration::from_millis(u64::from(n) * unit)),
-        _ => Err(invalid(format!("site option \"{name}\" must be a time such as 500ms, 5s or 10min"))),
+        _ => Err(invalid(format!("site option \"{name}\" must be a duration such as 500ms, 5s or 10min"))),
     }
 }

@@ -1,6 +1,7 @@
-//! What databases of all engines have in common in locking: the count of a branch's value locks, and what is said of locks that fail.
+//! Engine-independent locking code for external databases: value lock accounting and lock errors.
 //!
-//! Invariant: who locks values of an order that spans fragments holds a share of the order's lock; beyond [`MAX_CLAIMS`] values, the whole of it.
+//! Invariant: a transaction that locks values of an index that spans fragments also holds the index lock in shared
+//! mode. Beyond [`MAX_CLAIMS`] values, it holds the index lock exclusively.
 
 use atoll_model::{Error, ErrorKind, Result, Row, Table, Value};
 use atoll_ports::site::{LockMode, LockWait};
@@ -8,17 +9,18 @@ use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Value locks of one transaction; PostgreSQL has room for some dozens per connection.
+/// The maximum number of value locks in one transaction. PostgreSQL's lock table has room for a few dozen locks per
+/// connection.
 const MAX_CLAIMS: usize = 256;
 
-/// Value locks that a transaction has.
+/// Tracks the value locks and index locks of a transaction.
 #[derive(Default)]
 pub(super) struct Claims {
     values: AtomicUsize,
     orders: Mutex<Orders>,
 }
 
-/// Orders of which a transaction holds a share, or the whole.
+/// The indexes that a transaction has locked, by lock mode.
 #[derive(Default)]
 struct Orders {
     shared: HashSet<u64>,
@@ -26,17 +28,20 @@ struct Orders {
 }
 
 impl Claims {
-    /// Counts values, and tells whether they are too many with those before.
+    /// Adds `more` value locks to the count. Returns true if the total exceeds the limit.
     pub(super) fn count(&self, more: usize) -> bool {
         self.values.fetch_add(more, Ordering::Relaxed) + more > MAX_CLAIMS
     }
 
-    /// Whether these are too many with those before; counted, if so.
+    /// Returns true if `more` value locks would exceed the limit. They are counted only in that case.
     pub(super) fn would_be_many(&self, more: usize) -> bool {
         self.values.load(Ordering::Relaxed) + more > MAX_CLAIMS && self.count(more)
     }
 
-    /// Has `lock` take a share of an order, or the whole for `many` values, unless that is held. True: the whole is held, so its values need no locks.
+    /// Calls `lock` to lock an index, unless a sufficient lock is already held. The lock is exclusive if `many` is
+    /// true, and shared otherwise.
+    ///
+    /// Returns true if the index is locked exclusively, in which case no value locks are needed.
     pub(super) async fn hold_order<F: Future<Output = Result<()>>>(
         &self,
         order: u64,
@@ -55,35 +60,40 @@ impl Claims {
         Ok(self.orders.lock().whole.contains(&order))
     }
 
-    /// After a return to a savepoint: which locks the server has given up is not worth knowing.
+    /// Clears the record of index locks after a rollback to a savepoint, because the server may have released any of
+    /// them.
     pub(super) fn forget(&self) {
         *self.orders.lock() = Orders::default();
     }
 }
 
-/// The values that rows bring into an order. Those with a NULL equal no others.
+/// Returns each row's values for the columns of an index. Skips rows with a NULL, which cannot conflict.
 pub(super) fn brought(rows: &[&Row], order: &[usize]) -> impl Iterator<Item = Vec<Value>> {
     let values = rows.iter().map(|row| order.iter().map(|at| row[*at].clone()).collect::<Vec<_>>());
     values.filter(|values| !values.iter().any(Value::is_null))
 }
 
-/// Makes sure that these are keys of the table.
+/// Checks that each key has as many columns as the table's key.
 pub(super) fn check_keys(table: &Table, keys: &[Vec<Value>]) -> Result<()> {
     match keys.iter().find(|key| key.len() != table.key.len()) {
-        Some(wrong) => Err(Error::internal(format!("{wrong:?} is no key of table \"{}\"", table.name))),
+        Some(wrong) => Err(Error::internal(format!("invalid key {wrong:?} for table \"{}\"", table.name))),
         None => Ok(()),
     }
 }
 
-/// Whether a row can be found by these values of an order.
+/// Returns true if a lookup of these index values can match a row, that is, if none is NULL.
 pub(super) fn can_be_found(table: &Table, order: &[usize], values: &[Value]) -> Result<bool> {
     if order.len() != values.len() {
-        return Err(Error::internal(format!("{values:?} are not the values of an index of \"{}\"", table.name)));
+        return Err(Error::internal(format!(
+            "values {values:?} do not match the columns of an index on table \"{}\"",
+            table.name
+        )));
     }
     Ok(!values.iter().any(Value::is_null))
 }
 
-/// The failure of `NOWAIT` in Atoll's words: PostgreSQL names its own table, and MySQL says what it does of a wait that took too long.
+/// Rewrites a `NOWAIT` failure to name the Atoll table. PostgreSQL names the site's table, and MySQL reports a lock
+/// wait timeout.
 pub(super) fn not_available(error: Error, table: &Table, wait: LockWait) -> Error {
     if wait != LockWait::NoWait || error.kind() != ErrorKind::LockTimeout {
         return error;
@@ -91,7 +101,7 @@ pub(super) fn not_available(error: Error, table: &Table, wait: LockWait) -> Erro
     Error::new(error.kind(), format!("could not obtain lock on row in relation \"{}\"", table.name))
 }
 
-/// What the transaction sees is not what is there.
+/// Returns the error for a row that has changed since the transaction's snapshot.
 pub(super) fn concurrent_update() -> Error {
     Error::new(ErrorKind::SerializationFailure, "could not serialize access due to concurrent update")
 }

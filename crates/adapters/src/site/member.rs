@@ -1,16 +1,17 @@
-//! What is said of a server, or a table of it, that cannot serve a replica group, whatever the engine.
+//! Engine-independent errors for servers and tables that cannot be used in a replica group.
 //!
-//! Invariant: a refusal tells all that was found, and what mends all of it, in an order in which that can be done.
+//! Invariant: an error lists every problem found, and its hint lists all fixes in an order in which they can be
+//! applied.
 
 use super::name::SiteName;
 use atoll_model::{Error, ErrorKind, Result};
 
-/// Something that is wrong, and its remedy.
+/// An unmet requirement and its fix.
 pub(super) struct Flaw {
-    /// A clause about the server or the table.
+    /// A clause that describes the problem with the server or table.
     what: String,
     statements: Option<String>,
-    /// For the server's configuration, without which the flaw would be back with its next start.
+    /// A line for the server's configuration, without which the problem would return after a restart.
     setting: Option<String>,
 }
 
@@ -19,25 +20,25 @@ impl Flaw {
         Flaw { what: what.into(), statements: None, setting: None }
     }
 
-    /// These statements mend it.
+    /// Sets the SQL statements that fix the problem.
     pub(super) fn run(self, statements: impl Into<String>) -> Self {
         Flaw { statements: Some(statements.into()), ..self }
     }
 
-    /// The server has to start with this setting.
+    /// Sets the configuration setting that the server must start with.
     pub(super) fn configure(self, name: &str, value: &str) -> Self {
         Flaw { setting: Some(format!("{name} = {value}")), ..self }
     }
 }
 
-/// Refuses a server that has flaws.
+/// Returns an error if the server has any unmet requirements.
 pub(super) fn judge_server(site: &SiteName, flaws: &[Flaw]) -> Result<()> {
     judge(&format!("site \"{}\" cannot be a member of a replica group", site.0), flaws)
 }
 
-/// Refuses a table that has flaws.
+/// Returns an error if the table has any unmet requirements.
 pub(super) fn judge_table(site: &SiteName, relation: &str, flaws: &[Flaw]) -> Result<()> {
-    judge(&format!("{relation} at site \"{}\" cannot be a copy in a replica group", site.0), flaws)
+    judge(&format!("{relation} at site \"{}\" cannot be a replica in a replica group", site.0), flaws)
 }
 
 fn judge(refusal: &str, flaws: &[Flaw]) -> Result<()> {
@@ -53,7 +54,7 @@ fn judge(refusal: &str, flaws: &[Flaw]) -> Result<()> {
         hint.push(format!("Run at that server: {statements};"));
     }
     if !settings.is_empty() {
-        hint.push(format!("Have it start with {settings}."));
+        hint.push(format!("Configure the server to start with {settings}."));
     }
     let message = format!("{refusal}: {}", all(|f| Some(&f.what), "; "));
     Err(Error::new(ErrorKind::NotInPrerequisiteState, message).hint(hint.join("\n")))

@@ -1,18 +1,18 @@
-//! Sites: one module per engine, and what engines have in common.
+//! Site implementations: one module for each engine, and the code that engines share.
 //!
-//! | module | what sites of several engines share |
+//! | module | shared code |
 //! |---|---|
-//! | `limits`, `name`, `pool` | options, messages and connections of servers |
-//! | `orders`, `predicate`, `changes`, `columns` | a table's orders, conditions on them, sorted changes, Arrow columns |
-//! | `branch`, `locks` | the state of a transaction at a database, its savepoints and its value locks |
-//! | `rollbacks` | the ends of transactions that nobody has waited for |
-//! | `definitions` | the changes of tables that no database takes |
-//! | `batcher` | requests that are answered together |
-//! | `owner` | marks by which a lost node's connections to databases are found |
-//! | `drift` | what is said of tables that are otherwise than their definition |
-//! | `member` | what is said of servers and tables that cannot serve a replica group |
-//! | `select` | queries as SELECT statements |
-//! | `clock`, `statistics` | what servers do not tell, or not at once |
+//! | `limits`, `name`, `pool` | site options, error messages and connection pools |
+//! | `orders`, `predicate`, `changes`, `columns` | indexes, conditions on them, grouped row changes, Arrow columns |
+//! | `branch`, `locks` | transaction state, savepoints and value locks at an external database |
+//! | `rollbacks` | rollbacks that run in the background |
+//! | `definitions` | checks for schema changes that no external database supports |
+//! | `batcher` | batching of concurrent requests |
+//! | `owner` | ownership markers that identify a failed node's database connections |
+//! | `drift` | reports on tables that differ from their definition |
+//! | `member` | errors for servers and tables that cannot join a replica group |
+//! | `select` | translation of queries to SELECT statements |
+//! | `clock`, `statistics` | timestamps and statistics that servers provide late or not at all |
 
 use atoll_model::{Error, Result, Site as Definition, SiteEngine};
 use atoll_ports::site::{ParticipantId, Site};
@@ -44,11 +44,13 @@ mod statistics;
 
 pub use owner::Owner;
 
-/// Opens a site: an embedded one over this process's engine; a database as a participant of its own, since each commits for itself. Ids
-/// of sites begin at 1, so that none of them is the engine's participant 0.
+/// Opens a site. An embedded site uses this process's storage engine.
+///
+/// Each external database commits independently, so it is a separate participant with the site's id. Site ids start at
+/// 1 and cannot collide with participant 0, the embedded engine.
 ///
 /// # Errors
-/// `InvalidParameterValue` for options that cannot be; those of opening an embedded site.
+/// `InvalidParameterValue` for invalid options, or any error from opening an embedded site.
 pub fn open(engine: &Arc<embedded::EmbeddedEngine>, site: &Definition) -> Result<Arc<dyn Site>> {
     match site.engine {
         SiteEngine::Embedded => engine.site(site.id),
@@ -57,31 +59,35 @@ pub fn open(engine: &Arc<embedded::EmbeddedEngine>, site: &Definition) -> Result
     }
 }
 
-/// Looks whether there are the files that a site's definition names. An open site reads them when it connects, so that what is wrong with them concerns that site alone.
+/// Checks the TLS files that a site's definition names.
+///
+/// An open site reads these files only when it connects, so a bad file affects only that site.
 ///
 /// # Errors
-/// `InvalidParameterValue`: what is wrong with which.
+/// `InvalidParameterValue` if a TLS option or file is invalid.
 pub fn examine(site: &Definition) -> Result<()> {
     let Some(url) = site.options.get("url") else { return Ok(()) };
     let encryption = tls::Options::take(url).and_then(|(options, _)| options.client_config());
     encryption.map(|_| ()).map_err(|why| limits::invalid(format!("site option \"url\": {why}")))
 }
 
-/// Opens a site that is a database, in the name of a node's run if there are several nodes.
+/// Opens an external database as a site. In a cluster, `owner` identifies the node incarnation that owns the
+/// connections.
 ///
 /// # Errors
-/// `InvalidParameterValue` for options that cannot be.
+/// `InvalidParameterValue` for invalid options.
 pub fn open_database(site: &Definition, owner: Option<Owner>) -> Result<Arc<dyn Site>> {
     let participant = ParticipantId(site.id.0);
     match site.engine {
         SiteEngine::Postgres => Ok(postgres::PostgresSite::open(site, participant, owner)?),
         SiteEngine::Mysql => Ok(mysql::MysqlSite::open(site, participant, owner)?),
-        SiteEngine::Embedded => Err(Error::internal("an embedded site is no database")),
+        SiteEngine::Embedded => Err(Error::internal("cannot open an embedded site as an external database")),
         SiteEngine::Quorum | SiteEngine::S3 | SiteEngine::Kafka | SiteEngine::Redis => Err(no_store()),
     }
 }
 
-/// Services have no tables, and replica groups are the node's to open.
+/// Returns the error for a site that does not store tables itself. Services have no tables, and replica groups are
+/// opened by the node.
 fn no_store() -> Error {
-    Error::internal("the site stores no tables itself")
+    Error::internal("cannot open a service or replica group as a storage site")
 }

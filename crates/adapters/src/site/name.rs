@@ -1,4 +1,4 @@
-//! What to call a site in messages.
+//! The name of a site, for use in messages.
 
 use atoll_model::{Error, ErrorKind};
 
@@ -7,7 +7,7 @@ use atoll_model::{Error, ErrorKind};
 pub(super) struct SiteName(pub(super) String);
 
 impl SiteName {
-    /// The site cannot be reached, or not any more.
+    /// Returns the error for a site that cannot be reached.
     pub(super) fn unavailable(&self, why: impl std::fmt::Display) -> Error {
         Error::new(ErrorKind::SiteUnavailable, format!("site \"{}\" is unavailable: {why}", self.0))
     }

@@ -1,38 +1,38 @@
-//! Marks on connections to databases, where several nodes of a cluster have some.
+//! Ownership markers on the connections that cluster nodes open to external databases.
 //!
-//! A node's run that is over may not know that yet, and could still commit what it had under way at one database. So its connections are ended there
-//! ([`atoll_ports::site::Site::refuse`]), and each connection says whose it is: in its application's name at PostgreSQL, by a lock that it
-//! has at MySQL.
+//! A node incarnation that has been fenced may not have noticed yet, and could still commit its open transactions at a
+//! single database. Its connections are therefore terminated ([`atoll_ports::site::Site::refuse`]). Each connection
+//! identifies its owner: by `application_name` on PostgreSQL, and by a named lock on MySQL.
 //!
-//! Invariant: a connection is marked before anything else is done on it.
+//! Invariant: a connection is marked before it is used for anything else.
 
 use atoll_model::ClusterId;
 
-/// Whose the connections of a site are: a node's run, whose number no other of the cluster has.
+/// The node incarnation that owns a site's connections. Its number is unique within the cluster.
 #[derive(Clone, Debug)]
 pub struct Owner {
-    /// Enough to tell clusters apart that have the same database.
+    /// A prefix of the cluster id, long enough to distinguish clusters that share a database.
     cluster: String,
     run: u32,
 }
 
 impl Owner {
-    /// The connections of this run.
+    /// Creates the owner for a node incarnation.
     pub fn new(cluster: ClusterId, run: u32) -> Owner {
         Owner { cluster: cluster.to_string().chars().take(8).collect(), run }
     }
 
-    /// What all connections of the cluster have in common.
+    /// Returns the marker prefix that all connections of the cluster share.
     pub(super) fn of_all(&self) -> String {
         format!("atoll {}/", self.cluster)
     }
 
-    /// What those of a run have.
+    /// Returns the marker of the given incarnation.
     pub(super) fn of(&self, run: u32) -> String {
         format!("atoll {}/{run}", self.cluster)
     }
 
-    /// What those of this run have.
+    /// Returns the marker of this incarnation.
     pub(super) fn own(&self) -> String {
         self.of(self.run)
     }

@@ -1,8 +1,9 @@
-//! The connections of one site: bounded, tried when they were idle for long, replaced when they are old.
+//! The bounded connection pool of one site. It tests connections that have been idle and replaces old ones.
 //!
-//! Invariant: while a site is down, nobody waits for it. The first who finds that it cannot be reached waits at most `connect_timeout`;
-//! from then on every request fails at once with what was found, until a task in the background has reached the site again.
-//! (Nygard, *Release It!*: circuit breaker.) A statement may take its time, as long as the site answers others.
+//! Invariant: no request waits for a site that is known to be down. The first request to find it unreachable waits at
+//! most `connect_timeout`. Later requests fail immediately with the same error, until a background task has reconnected
+//! (the circuit breaker in Nygard, *Release It!*). A statement may run for any time as long as the site accepts new
+//! connections.
 
 use super::limits::Limits;
 use super::name::SiteName;
@@ -20,35 +21,36 @@ use std::thread::ThreadId;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A connection on loan. Dropping it gives it back.
+/// A connection borrowed from the pool. Dropping it returns it.
 pub(super) type Lease<C> = managed::Object<Manager<C>>;
 
-/// Makes connections of an engine.
+/// Opens and tests connections for one database engine.
 pub(super) trait Connector: Send + Sync + 'static {
-    /// What it makes.
+    /// The connection type.
     type Connection: Send;
 
-    /// A new connection.
+    /// Opens a connection.
     fn connect(&self) -> impl Future<Output = Result<Self::Connection>> + Send;
 
-    /// Whether one is known to be gone.
+    /// Returns true if the connection is known to be closed.
     fn is_closed(&self, connection: &Self::Connection) -> bool;
 
-    /// Whether one that was idle for long still works.
+    /// Returns true if a connection that has been idle still works.
     fn try_out(&self, connection: &mut Self::Connection) -> impl Future<Output = bool> + Send;
 }
 
-/// A connection, and the event loop whose thread reads and writes it.
+/// A pooled connection and the event loop that performs its I/O.
 pub(super) struct Made<T> {
     connection: T,
     at: Option<ThreadId>,
-    /// Where most of its uses have been of late, if any place has most, and by how many uses that one leads (Boyer and Moore's majority vote).
+    /// The event loop with the majority of recent uses, if there is one. Together with `lead`, this implements the
+    /// Boyer-Moore majority vote.
     mostly: Option<ThreadId>,
     lead: u32,
 }
 
 impl<T> Made<T> {
-    /// Counts a use.
+    /// Records a use on the given event loop.
     fn used(&mut self, here: Option<ThreadId>) {
         if here == self.mostly {
             self.lead = (self.lead + 1).min(LEAD);
@@ -59,7 +61,7 @@ impl<T> Made<T> {
         }
     }
 
-    /// Whether it had better be one of this event loop.
+    /// Returns true if the connection should be replaced by one on the given event loop.
     fn belongs(&self, here: Option<ThreadId>) -> bool {
         self.at != here && self.mostly == here && self.lead == LEAD
     }
@@ -79,63 +81,67 @@ impl<T> DerefMut for Made<T> {
     }
 }
 
-/// Connections of other event loops that are put aside, at most, while one of the own is looked for.
+/// The maximum number of other event loops' connections to skip while searching for a local one.
 const ASIDE: usize = 4;
 
-/// A connection that is used so much more often at another event loop is replaced by one of that: to make one costs less than to wake another thread again and again.
+/// The lead in uses at which a connection is replaced by one on the event loop that uses it. Reconnecting costs less
+/// than repeatedly waking another thread.
 const LEAD: u32 = 64;
 
-/// How soon a site that is down is tried again, at first and at most.
+/// The initial delay between attempts to reach a site that is down. It doubles up to [`LAST_RETRY`].
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LAST_RETRY: Duration = Duration::from_secs(2);
 
-/// How long a site may take to answer what is not a client's statement.
+/// The timeout of requests other than clients' statements.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a connection may take to show that it still works.
+/// The timeout of a connection's health check.
 const TRIAL: Duration = Duration::from_secs(2);
 
-/// Connections of a site.
+/// The connection pool of a site.
 pub(super) struct Pool<C: Connector> {
     inner: managed::Pool<Manager<C>>,
     connector: Arc<C>,
     limits: Limits,
     site: SiteName,
-    /// Why the site is down, while it is.
+    /// The connection error, while the site is down.
     down: Mutex<Option<Error>>,
-    /// When it was last found to be there although a statement was not answered; locked while that is looked at.
+    /// The time of the last successful liveness probe. Locked during a probe.
     there: tokio::sync::Mutex<Option<Instant>>,
     this: Weak<Pool<C>>,
 }
 
 impl<C: Connector> Pool<C> {
-    /// A pool of so many connections at most; none is made yet.
+    /// Creates an empty pool of at most `size` connections.
     pub(super) fn new(connector: C, limits: Limits, site: SiteName, size: usize) -> Arc<Self> {
         let connector = Arc::new(connector);
         let inner =
             managed::Pool::builder(Manager { connector: connector.clone(), limits, round_trip: AtomicU64::new(0) })
                 .max_size(size)
-                // The connection used last has the warmest caches at the server, and those not needed become old.
+                // The most recently used connection has the warmest caches on the server, and surplus connections age
+                // out.
                 .queue_mode(QueueMode::Lifo)
                 .wait_timeout(Some(limits.pool_timeout))
                 .create_timeout(Some(limits.connect_timeout))
                 .recycle_timeout(Some(TRIAL))
                 .runtime(Runtime::Tokio1)
                 .build()
-                .expect("a pool with time-outs needs a runtime, and has one");
+                .expect("the runtime that pool timeouts require is set");
         let (down, there) = (Mutex::default(), tokio::sync::Mutex::default());
         Arc::new_cyclic(|this| Pool { inner, connector, limits, site, down, there, this: this.clone() })
     }
 
-    /// What to call the site.
+    /// Returns the site's name.
     pub(super) fn site(&self) -> &SiteName {
         &self.site
     }
 
-    /// A connection; if there is one, of the event loop on which this is called: with any other, two threads wake each other for every question and its answer.
+    /// Returns a connection, preferably one on the current event loop. With any other, two threads wake each other for
+    /// every request and response.
     ///
     /// # Errors
-    /// `SiteUnavailable`; `TooManyConnections` when none became free in time, or the site has no more.
+    /// `SiteUnavailable` if the site is down. `TooManyConnections` if no connection became free in time or the server
+    /// has reached its limit.
     pub(super) async fn get(&self) -> Result<Lease<C>> {
         let here = event_loop();
         let mut lease = self.near(here).await?;
@@ -149,7 +155,7 @@ impl<C: Connector> Pool<C> {
             return Ok(first);
         }
         let mut others = vec![first];
-        // None is made while others are idle.
+        // Consider only idle connections; do not open new ones for this.
         while others.len() < ASIDE
             && self.inner.status().available > 0
             && let Some(next) = self.spare().await
@@ -173,49 +179,50 @@ impl<C: Connector> Pool<C> {
                 ErrorKind::TooManyConnections,
                 format!("all {} connections to site \"{}\" are in use", self.inner.status().max_size, site.0),
             )
-            .hint("Raise the site's pool_size, or end idle transactions.")),
+            .hint("Increase the site's pool_size, or end idle transactions.")),
             Err(PoolError::Backend(error)) if error.kind() == ErrorKind::TooManyConnections => Err(error),
             Err(PoolError::Backend(error)) => Err(self.trip(error)),
             Err(PoolError::Timeout(_)) => Err(self.trip(self.silent(self.limits.connect_timeout))),
-            Err(other) => Err(Error::internal(format!("connections to site \"{}\": {other}", site.0))),
+            Err(other) => Err(Error::internal(format!("could not get a connection to site \"{}\": {other}", site.0))),
         }
     }
 
-    /// About how long a question to the site and the answer take, once it has had one.
+    /// Returns the estimated round-trip time, once a connection has been opened.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         let micros = self.inner.manager().round_trip.load(Ordering::Relaxed);
         (micros > 0).then(|| Duration::from_micros(micros))
     }
 
-    /// Whether the site is known to be down.
+    /// Returns true if the site is known to be down.
     pub(super) fn is_down(&self) -> bool {
         self.down.lock().is_some()
     }
 
-    /// Why the site is down, while it is.
+    /// Returns the connection error if the site is down.
     pub(super) fn down(&self) -> Option<Error> {
         self.down.lock().clone()
     }
 
-    /// Waits for the answer to a question that takes no time; a server that hangs does not hang whoever asks.
+    /// Runs a short control request with a timeout, so that a hung server does not block the caller.
     ///
     /// # Errors
-    /// `SiteUnavailable` after [`CONTROL_TIMEOUT`]; those of the question.
+    /// `SiteUnavailable` after [`CONTROL_TIMEOUT`], or the request's own error.
     pub(super) async fn in_time<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
         let waited = tokio::time::timeout(CONTROL_TIMEOUT, answer).await;
         waited.unwrap_or_else(|_| Err(self.trip(self.silent(CONTROL_TIMEOUT))))
     }
 
-    /// Waits for the answer to a statement, which may take as long as it does. The site is asked now and then whether it is there.
+    /// Waits for a statement without a timeout, and periodically probes whether the site is alive.
     ///
     /// # Errors
-    /// `SiteUnavailable`: it is not. What has become of the statement is not known.
+    /// `SiteUnavailable` if a probe fails. The outcome of the statement is then unknown.
     pub(super) async fn attended<T>(&self, answer: impl Future<Output = T>) -> Result<T> {
         let mut answer = pin!(answer);
         loop {
             let found = async {
                 tokio::time::sleep(self.limits.busy_check).await;
-                // Boxed, as below: what is rare and large would make every statement's future large.
+                // Boxed, like the calls below, so that this large and rarely used future does not enlarge every
+                // statement's future.
                 Box::pin(self.is_there()).await
             };
             tokio::select! {
@@ -226,7 +233,7 @@ impl<C: Connector> Pool<C> {
         }
     }
 
-    /// Asks the site whether it is there. Of several who want to know, one asks.
+    /// Checks that the site accepts a new connection. Concurrent callers share one probe.
     async fn is_there(&self) -> Result<()> {
         let mut there = self.there.lock().await;
         if there.is_some_and(|at| at.elapsed() < self.limits.busy_check) {
@@ -246,10 +253,10 @@ impl<C: Connector> Pool<C> {
     }
 
     fn silent(&self, waited: Duration) -> Error {
-        self.site.unavailable(format!("no answer in {} ms", waited.as_millis()))
+        self.site.unavailable(format!("no response within {} ms", waited.as_millis()))
     }
 
-    /// A connection, if one is free at once.
+    /// Returns a connection if one is available without waiting.
     pub(super) async fn spare(&self) -> Option<Lease<C>> {
         if self.down.lock().is_some() {
             return None;
@@ -258,12 +265,12 @@ impl<C: Connector> Pool<C> {
         self.inner.timeout_get(&timeouts).await.ok()
     }
 
-    /// Closes the connections that nobody uses now.
+    /// Closes all idle connections.
     pub(super) fn close_idle(&self) {
         self.inner.retain(|_, _| false);
     }
 
-    /// Notes that the site is down, and has it tried until it is not.
+    /// Marks the site as down and starts reconnecting in the background.
     fn trip(&self, error: Error) -> Error {
         let mut down = self.down.lock();
         if down.is_none() {
@@ -275,7 +282,7 @@ impl<C: Connector> Pool<C> {
     }
 }
 
-/// Tries to reach a site until that works.
+/// Reconnects with exponential backoff until the site is reachable.
 async fn retry<C: Connector>(pool: Weak<Pool<C>>) {
     let mut pause = FIRST_RETRY;
     loop {
@@ -285,10 +292,10 @@ async fn retry<C: Connector>(pool: Weak<Pool<C>>) {
         match connecting.await {
             Ok(Ok(_)) => {
                 *pool.down.lock() = None;
-                tracing::info!(site = pool.site.0, "site is back");
+                tracing::info!(site = pool.site.0, "site is available again");
                 return;
             }
-            // What hinders it may have changed; show the newest.
+            // The cause may have changed, so report the latest error.
             Ok(Err(error)) => *pool.down.lock() = Some(error),
             Err(_) => {}
         }
@@ -296,15 +303,15 @@ async fn retry<C: Connector>(pool: Weak<Pool<C>>) {
     }
 }
 
-/// What the pool asks of connections.
+/// Creates and recycles connections for the `deadpool` pool.
 pub(super) struct Manager<C> {
     connector: Arc<C>,
     limits: Limits,
-    /// In microseconds; 0: not known yet.
+    /// The estimated round-trip time in microseconds, or 0 if it is unknown.
     round_trip: AtomicU64,
 }
 
-/// Ways there and back until a connection is open, about.
+/// The approximate number of round trips needed to open a connection.
 const TO_OPEN: u128 = 4;
 
 impl<C: Connector> managed::Manager for Manager<C> {
@@ -328,7 +335,7 @@ impl<C: Connector> managed::Manager for Manager<C> {
             return Err(RecycleError::message("old"));
         }
         if connection.belongs(event_loop()) {
-            return Err(RecycleError::message("of another event loop"));
+            return Err(RecycleError::message("mostly used on another event loop"));
         }
         if metrics.last_used() > self.limits.idle_check && !Box::pin(self.connector.try_out(connection)).await {
             return Err(RecycleError::message("broken"));

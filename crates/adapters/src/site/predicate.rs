@@ -1,7 +1,7 @@
-//! Ranges of an order, and bounds of fragments, as conditions of a statement.
+//! Translates index ranges and fragment bounds to SQL conditions.
 //!
-//! Invariant: the condition takes exactly the rows whose values lie in the range, NULLs being last. What both bounds begin with is compared
-//! for equality, so the server's index narrows it down.
+//! Invariant: a condition selects exactly the rows whose values are in the range, with NULLs sorted last. The common
+//! prefix of both bounds is compared for equality, so that the server can use its index.
 
 use atoll_model::{
     Column, FragmentBounds, FragmentId, MAX_SECOND_DIGITS, RangeBound, SqlType, Table, Value, round_seconds,
@@ -9,32 +9,32 @@ use atoll_model::{
 use atoll_ports::site::KeyRange;
 use std::ops::Bound;
 
-/// How an engine writes comparisons with the columns of a table.
+/// Engine-specific SQL for comparisons with a table's columns.
 pub(super) trait Dialect {
-    /// The table.
+    /// Returns the table.
     fn table(&self) -> &Table;
 
-    /// The column at a position, as it is compared for equality.
+    /// Returns the column at a position, for use in an equality comparison.
     fn equated(&self, at: usize) -> String;
 
-    /// The column at a position, as it is compared by its order.
+    /// Returns the column at a position, for use in an ordering comparison.
     fn ordered(&self, at: usize) -> String;
 
-    /// Whether the column at a position is compared there as it is in Atoll.
+    /// Returns true if the site compares the column at a position as Atoll does.
     fn is_comparable(&self, at: usize) -> bool;
 
-    /// The parameter of this number, from 1, which is compared with the column at a position.
+    /// Returns the placeholder for parameter `number` (from 1), which is compared with the column at a position.
     fn parameter(&self, at: usize, number: usize) -> String;
 }
 
-/// A condition in the making, with the values that its parameters stand for.
+/// Builds a condition and collects the values of its parameters.
 pub(super) struct Condition<'a, D> {
     dialect: &'a D,
     values: Vec<(SqlType, Value)>,
 }
 
 impl<'a, D: Dialect> Condition<'a, D> {
-    /// ` WHERE …` for a range of an order, or nothing, and the values of its parameters.
+    /// Returns the WHERE clause for an index range, which may be empty, and its parameter values.
     pub(super) fn of_range(dialect: &'a D, order: &[usize], range: &KeyRange) -> (String, Vec<(SqlType, Value)>) {
         let mut condition = Condition { dialect, values: vec![] };
         let parts = condition.range(order, range);
@@ -42,9 +42,11 @@ impl<'a, D: Dialect> Condition<'a, D> {
         (text, condition.values)
     }
 
-    /// The rows that belong to a fragment of the table, as an expression that is true of them and false or NULL of all others, with the
-    /// values of its parameters. `None`: the site cannot tell, as the fragment follows from a hash or from another table, or as
-    /// values are compared otherwise there.
+    /// Returns a condition that is true for a fragment's rows and false or NULL for all others, and its parameter
+    /// values.
+    ///
+    /// Returns `None` if the site cannot evaluate it: the fragment is defined by a hash or by another table, or the
+    /// site compares the columns differently.
     pub(super) fn of_fragment(dialect: &'a D, fragment: FragmentId) -> Option<(String, Vec<(SqlType, Value)>)> {
         let table = dialect.table();
         let columns = table.fragmentation_positions();
@@ -84,7 +86,8 @@ impl<'a, D: Dialect> Condition<'a, D> {
         }
     }
 
-    /// Which columns are, taken together, not below a bound, or below it.
+    /// Returns the condition that the columns, compared as a tuple, are below `bound` if `below` is true, and at or
+    /// above it otherwise.
     fn beside(&mut self, columns: &[usize], bound: &[RangeBound], below: bool) -> String {
         let (Some(at), Some(first)) = (columns.first(), bound.first()) else { return (!below).to_string() };
         match first {
@@ -119,10 +122,11 @@ impl<'a, D: Dialect> Condition<'a, D> {
         parts
     }
 
-    /// The rest of a bound, after what both bounds begin with.
+    /// Returns the condition for the part of a bound after the common prefix, or `None` if it is always true.
     fn beyond(&mut self, order: &[usize], values: &[Value], side: Side) -> Option<String> {
         let (Some(at), Some(value)) = (order.first(), values.first()) else {
-            // The whole prefix is equal: a strict bound leaves nothing of it, the other one all.
+            // The whole bound is in the common prefix. A strict bound then excludes every row, and an inclusive one
+            // none.
             return side.strict.then(|| "false".to_owned());
         };
         if values.len() == 1 || order.len() == 1 {
@@ -135,12 +139,13 @@ impl<'a, D: Dialect> Condition<'a, D> {
         Some(format!("({further} OR ({equal}{rest}))"))
     }
 
-    /// `None`: always true.
+    /// Compares one column with a bound. Returns `None` if the condition is always true.
     fn compare(&mut self, at: usize, value: &Value, side: Side) -> Option<String> {
         let column = self.dialect.ordered(at);
         let Column { ty, not_null, .. } = &self.dialect.table().columns[at];
         let nullable = !not_null;
-        // Behind the last moment that the column can have before it, there is the same.
+        // If the bound is more precise than the column, truncate it. An upper bound then becomes inclusive, and a lower
+        // bound strict.
         let before = moment_before(ty, value);
         let (value, strict) = before.as_ref().map_or((value, side.strict), |before| (before, !side.upper));
         Some(match (side.upper, strict, value.is_null()) {
@@ -178,12 +183,13 @@ impl<'a, D: Dialect> Condition<'a, D> {
     }
 }
 
-/// Whether a moment has more digits than a type, so that no value of that is equal. MySQL cuts them off where it looks for it in an index.
+/// Returns true if a time value has more fractional digits than the type, so that no value of the type equals it. MySQL
+/// would drop the extra digits in an index lookup.
 pub(super) fn has_more_digits(ty: &SqlType, value: &Value) -> bool {
     ty.second_digits().is_some() && round_seconds(ty, value.clone()).is_ok_and(|rounded| !rounded.matches(value))
 }
 
-/// Of a moment that has more digits than a type, the last one before it that has not.
+/// Truncates a time value to the type's precision. Returns `None` if it has no extra digits.
 fn moment_before(ty: &SqlType, value: &Value) -> Option<Value> {
     let digits = ty.second_digits().filter(|_| has_more_digits(ty, value))?;
     let unit = 10i64.pow(u32::from(MAX_SECOND_DIGITS - digits));
@@ -200,7 +206,7 @@ fn or(parts: &[String]) -> String {
     if parts.is_empty() { "false".into() } else { format!("({})", parts.join(" OR ")) }
 }
 
-/// Which bound, and whether equality is excluded.
+/// The side of a range that a bound is on, and whether it is strict.
 #[derive(Clone, Copy)]
 struct Side {
     upper: bool,

@@ -1,7 +1,11 @@
-//! Rollbacks that are on their way to a site. Nobody waits for one, so its locks outlast the client's COMMIT or ROLLBACK by a moment. Who waits
-//! for locks does not notice that; `NOWAIT` and `SKIP LOCKED` would, and so wait for the rollbacks instead.
+//! Tracks rollbacks that are in progress at a site.
 //!
-//! Invariant: a request waits only for those that were begun before it, and for none longer than [`PATIENCE`] from its beginning.
+//! Rollbacks are not awaited, so a transaction's locks briefly outlive the client's COMMIT or ROLLBACK. A request that
+//! waits for locks is unaffected. `NOWAIT` and `SKIP LOCKED` would see these locks, so they first wait for the
+//! rollbacks.
+//!
+//! Invariant: a request waits only for rollbacks that started before it, and only until [`PATIENCE`] after each one
+//! started.
 
 use atoll_ports::site::LockWait;
 use parking_lot::Mutex;
@@ -9,14 +13,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// After so long, a transaction that is being rolled back holds its locks as any other does: a large one may take minutes.
+/// After this time, the locks of a transaction that is rolling back are treated like any others. A large rollback may
+/// take minutes.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Those of transactions with locks at one site, each with its deadline.
+/// The pending rollbacks of lock-holding transactions at one site, each with its deadline.
 #[derive(Default)]
 pub(super) struct Rollbacks(Mutex<Vec<(Instant, watch::Receiver<()>)>>);
 
-/// A rollback is under way until this is dropped.
+/// Marks a rollback as in progress until it is dropped.
 pub(super) struct Rollback {
     _ends: watch::Sender<()>,
 }
@@ -30,23 +35,23 @@ impl Rollbacks {
         Rollback { _ends: ends }
     }
 
-    /// Returns when locks may be asked for in this way.
+    /// Waits for earlier rollbacks, unless the lock request is going to wait for locks anyway.
     pub(super) async fn before(&self, wait: LockWait) {
         if wait == LockWait::Wait {
             return;
         }
         let earlier = self.0.lock().clone();
         for (deadline, mut ended) in earlier {
-            // Nothing is ever sent: it resolves when the sender is dropped.
+            // Nothing is ever sent on the channel. The wait ends when the sender is dropped.
             let _ = timeout_at(deadline, ended.changed()).await;
         }
     }
 }
 
 impl Rollback {
-    /// Has it end with the site's answer.
+    /// Keeps the rollback in progress until the given future completes or times out.
     pub(super) fn until(self, answered: impl Future<Output = ()> + Send + 'static) {
-        // Without a runtime the process is about to end.
+        // Without a runtime the process is exiting.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
             let _ = timeout(PATIENCE, answered).await;

@@ -1,82 +1,84 @@
-//! Queries as SELECT statements: the walk over the algebra that dialects share, each spelling the parts in its own way.
+//! Translates pushed-down queries to SELECT statements. The traversal is shared, and each SQL dialect writes the
+//! individual constructs.
 //!
-//! Invariant: every part of the query is in the statement, or the whole is refused.
+//! Invariant: the statement contains every part of the query, or the whole query is rejected.
 
 use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::query::{
     Aggregate, Arithmetic, Comparison, Output, SiteExpr, SiteQuery, SortKey, SourceJoin, WindowFunction,
 };
 
-/// How an engine spells the parts of a query.
+/// Writes the constructs of a query in one engine's SQL dialect.
 pub(super) trait Spelling {
-    /// What stands for "no limit" in front of an OFFSET.
+    /// The clause that must precede OFFSET if there is no limit.
     const UNLIMITED: &'static str;
 
-    /// The relation of a source.
+    /// Returns the table name of a source.
     fn relation(&self, source: usize) -> Result<&str>;
 
-    /// A column of a source, as expressions have it.
+    /// Writes a column of a source for use in an expression.
     fn column(&self, source: usize, position: usize) -> Result<String>;
 
-    /// A constant.
+    /// Writes a constant.
     fn constant(&self, ty: &SqlType, value: &Value) -> Result<String>;
 
-    /// A comparison.
+    /// Writes a comparison.
     fn compare(&self, how: Comparison, left: &SiteExpr, right: &SiteExpr) -> Result<String>;
 
-    /// Makes sure that the site finds equal what is equal.
+    /// Checks that the site evaluates an equality as Atoll does.
     ///
     /// # Errors
-    /// `NotSupported`: it may not.
+    /// `NotSupported` if the result could differ.
     fn check_equality(&self, _left: &SiteExpr, _right: &SiteExpr) -> Result<()> {
         Ok(())
     }
 
-    /// `LIKE`, regarding case, with backslash as escape.
+    /// Writes a case-sensitive `LIKE` with backslash as the escape character.
     fn like(&self, value: &SiteExpr, pattern: &SiteExpr) -> Result<String>;
 
-    /// Exact arithmetic with a result of this type.
+    /// Writes exact arithmetic with the given result type.
     fn arithmetic(&self, how: Arithmetic, left: &SiteExpr, right: &SiteExpr, ty: &SqlType) -> Result<String>;
 
-    /// A number as a wider one.
+    /// Writes a cast to a wider numeric type.
     fn widen(&self, value: &SiteExpr, ty: &SqlType) -> Result<String>;
 
-    /// An aggregate.
+    /// Writes an aggregate call.
     fn aggregate(&self, function: Aggregate, argument: Option<&SiteExpr>, distinct: bool) -> Result<String>;
 
-    /// A column of the answer.
+    /// Writes a result column.
     fn output(&self, output: &Output) -> Result<String>;
 
-    /// A key of the order.
+    /// Writes a sort key.
     fn sort_key(&self, key: &SortKey) -> Result<String>;
 
-    /// What makes one group of all rows; aggregates by themselves do.
+    /// Returns the clause that makes all rows one group. It is empty if the aggregates already do so.
     fn one_group(&self, query: &SiteQuery) -> &'static str;
 
-    /// What rows are grouped by, or partitions have in common.
+    /// Writes a GROUP BY or PARTITION BY key.
     fn group_key(&self, key: &SiteExpr) -> Result<String> {
         self.expr(key)
     }
 
-    /// A condition on groups.
+    /// Writes a HAVING condition.
     fn having(&self, condition: &SiteExpr) -> Result<String> {
         self.expr(condition)
     }
 
-    /// Something of which only matters whether it is NULL.
+    /// Writes an expression that is only tested for NULL.
     fn presence(&self, value: &SiteExpr) -> Result<String> {
         self.expr(value)
     }
 
-    /// The name that an expression has where it cannot be written out.
+    /// Returns the alias to use for an expression that cannot be written out in this position.
     fn named(&self, _: &SiteExpr) -> Option<&str> {
         None
     }
 
-    /// The statement; `more`: columns behind those of the answer; `clause`: what the SELECT ends with.
+    /// Writes the statement. `more` lists columns to add after the result columns, and `clause` is appended to the
+    /// SELECT.
     fn select(&self, query: &SiteQuery, more: &[String], clause: &str) -> Result<String> {
         if query.outputs.is_empty() {
-            // Only the number of rows counts.
+            // Only the row count is needed.
             let counted = SiteQuery { outputs: vec![one()], order: vec![], ..query.clone() };
             return Ok(format!("SELECT count(*) FROM ({}) t", self.select(&counted, more, clause)?));
         }
@@ -102,7 +104,7 @@ pub(super) trait Spelling {
         Ok(sql + clause)
     }
 
-    /// FROM with its joins.
+    /// Writes the FROM clause, including joins.
     fn from(&self, query: &SiteQuery) -> Result<String> {
         let mut sql = String::from(" FROM ");
         for (at, source) in query.sources.iter().enumerate() {
@@ -121,19 +123,19 @@ pub(super) trait Spelling {
         Ok(sql)
     }
 
-    /// ORDER BY, if there is an order.
+    /// Writes the ORDER BY clause, if any.
     fn order_by(&self, order: &[SortKey]) -> Result<String> {
         let keys = order.iter().map(|key| self.sort_key(key)).collect::<Result<Vec<_>>>()?;
         Ok(clause_of(" ORDER BY ", ", ", &keys))
     }
 
-    /// What rows are put together by.
+    /// Writes a GROUP BY or PARTITION BY clause, if there are keys.
     fn keys(&self, word: &str, keys: &[SiteExpr]) -> Result<String> {
         let keys = keys.iter().map(|key| self.group_key(key)).collect::<Result<Vec<_>>>()?;
         Ok(clause_of(word, ", ", &keys))
     }
 
-    /// A function of a row among those of its partition. The frame is the one that SQL has by default.
+    /// Writes a window function call with SQL's default frame.
     fn window(&self, function: &WindowFunction, partition: &[SiteExpr], order: &[SortKey]) -> Result<String> {
         let call = match function {
             WindowFunction::RowNumber => "row_number()".to_owned(),
@@ -144,12 +146,12 @@ pub(super) trait Spelling {
         Ok(format!("{call} OVER ({}{})", self.keys("PARTITION BY ", partition)?, self.order_by(order)?))
     }
 
-    /// Several expressions.
+    /// Writes each of the expressions.
     fn all(&self, exprs: &[SiteExpr]) -> Result<Vec<String>> {
         exprs.iter().map(|e| self.expr(e)).collect()
     }
 
-    /// An expression, which may stand anywhere.
+    /// Writes an expression, parenthesized as needed for any context.
     fn expr(&self, expr: &SiteExpr) -> Result<String> {
         if let Some(name) = self.named(expr) {
             return Ok(name.to_owned());
@@ -189,13 +191,20 @@ pub(super) trait Spelling {
     }
 }
 
-/// Refuses queries of several copies of a table at once: each is a table of its own in a database.
+/// Rejects a query that reads several fragments of a table as one source, because each is a separate table in an
+/// external database.
 ///
 /// # Errors
-/// `NotSupported`.
+/// `NotSupported` for such a query.
 pub(super) fn one_copy_each(query: &SiteQuery) -> Result<()> {
     let alone = query.sources.iter().all(|source| source.beside.is_empty());
-    if alone { Ok(()) } else { Err(Error::unsupported("a query of several copies of a table at once")) }
+    if alone {
+        Ok(())
+    } else {
+        Err(Error::unsupported(
+            "reading several fragments of a table in one query is not supported at an external database",
+        ))
+    }
 }
 
 fn clause_of(word: &str, between: &str, parts: &[String]) -> String {
@@ -211,7 +220,7 @@ fn one() -> Output {
     Output { expr, name: "one".into(), ty: SqlType::Int4, nullable: false }
 }
 
-/// The sign of a comparison.
+/// Returns the SQL operator for a comparison.
 pub(super) fn comparison(how: Comparison) -> &'static str {
     match how {
         Comparison::Equal => "=",
@@ -223,7 +232,7 @@ pub(super) fn comparison(how: Comparison) -> &'static str {
     }
 }
 
-/// The sign of an operation.
+/// Returns the SQL operator for an arithmetic operation.
 pub(super) fn operation(how: Arithmetic) -> &'static str {
     match how {
         Arithmetic::Add => "+",

@@ -1,6 +1,6 @@
-//! Sizes of copies at a server, asked for in the background.
+//! Caches the sizes of replicas at a server and refreshes them in the background.
 //!
-//! Invariant: nobody waits for statistics; whoever wants some gets the last ones known, and has newer ones asked for when they are old.
+//! Invariant: no caller waits for statistics. A caller gets the cached values and triggers a refresh if they are old.
 
 use atoll_model::FragmentId;
 use atoll_ports::site::FragmentStatistics;
@@ -9,10 +9,10 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How old statistics may be.
+/// The age at which statistics are refreshed.
 const AGE: Duration = Duration::from_secs(30);
 
-/// Statistics, and when they were asked for; one for each copy at the site.
+/// The cached statistics of each replica at a site, with the time of the last refresh request.
 #[derive(Default)]
 pub(super) struct Statistics(Mutex<HashMap<FragmentId, Known>>);
 
@@ -23,7 +23,7 @@ struct Known {
 }
 
 impl Statistics {
-    /// What is known of a copy; `ask` is called when that is old.
+    /// Returns the cached statistics of a replica, and calls `refresh` if they are old.
     pub(super) fn of(&self, fragment: FragmentId, ask: impl FnOnce(tokio::runtime::Handle)) -> FragmentStatistics {
         let now = Instant::now();
         let mut all = self.0.lock();
@@ -39,14 +39,14 @@ impl Statistics {
         known.statistics
     }
 
-    /// What the server has answered.
+    /// Stores the values that the server returned.
     pub(super) fn learn(&self, fragment: FragmentId, rows: u64, bytes: u64) {
         if let Some(known) = self.0.lock().get_mut(&fragment) {
             known.statistics = FragmentStatistics { rows, bytes, modifications: 0 };
         }
     }
 
-    /// The copy is gone.
+    /// Removes the entry of a dropped replica.
     pub(super) fn forget(&self, fragment: FragmentId) {
         self.0.lock().remove(&fragment);
     }

@@ -1,9 +1,9 @@
-//! Certificates for the nodes of one cluster, of an authority of its own.
+//! Issues node certificates from a certificate authority that belongs to one cluster.
 //!
-//! Two files make the authority, `ca.pem` and `ca-key.pem`; each node has two more, `node-<id>.pem` and `node-<id>-key.pem`, and needs `ca.pem`
-//! besides. Whoever has `ca-key.pem` can make nodes: it belongs on none of them.
+//! The authority consists of `ca.pem` and `ca-key.pem`. Each node needs `ca.pem` and its own `node-<id>.pem` and
+//! `node-<id>-key.pem`. Anyone with `ca-key.pem` can issue node certificates, so it must not be stored on the nodes.
 //!
-//! Invariant: the key of an authority is never written over, because with it every certificate of the cluster would be worthless.
+//! Invariant: an authority's key is never overwritten, because that would invalidate every certificate of the cluster.
 //!
 //! ```no_run
 //! # use atoll_adapters::transport::certificates::Authority;
@@ -31,30 +31,30 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// By how much the clock of a node may be behind the one that made its certificate.
+/// How far a node's clock may be behind the clock of the machine that issued its certificate.
 const SKEW: Duration = Duration::from_secs(60 * 60);
 
-/// Who signs the certificates of a cluster's nodes.
+/// The certificate authority that signs a cluster's node certificates.
 pub struct Authority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A node's certificate with its key, both as PEM.
+/// A node's certificate and private key, in PEM format.
 pub struct Issued {
-    /// Whose it is.
+    /// The node that the certificate identifies.
     pub node: NodeId,
     /// The certificate.
     pub certificate: String,
-    /// Its key, in PKCS #8.
+    /// The private key, in PKCS #8 format.
     pub key: String,
 }
 
 impl Authority {
-    /// A new authority, whose certificate holds from now on for as long as given.
+    /// Creates an authority whose certificate is valid from now for the given duration.
     ///
     /// # Errors
-    /// `Internal`: the system has no randomness.
+    /// `Internal` if the system cannot provide random numbers.
     pub fn new(validity: Duration) -> Result<Authority> {
         let key = KeyPair::generate().map_err(unmade)?;
         let mut params = of_authority(&key);
@@ -63,10 +63,11 @@ impl Authority {
         Ok(Authority { certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// The authority in a directory, or a new one, if there is none; then the directory may be new as well.
+    /// Loads the authority from a directory. If there is none, creates it, and the directory if necessary.
     ///
     /// # Errors
-    /// `Io`; `ConfigurationFile`: one of the two files is missing, or is none of its kind.
+    /// `Io` if a file cannot be read or written. `ConfigurationFile` if only one of the two files exists or the key is
+    /// invalid.
     pub fn in_directory(directory: &Path, validity: Duration) -> Result<Authority> {
         let (certificate, key) = (directory.join("ca.pem"), directory.join("ca-key.pem"));
         match (certificate.exists(), key.exists()) {
@@ -80,38 +81,45 @@ impl Authority {
             }
             (there, _) => {
                 let (there, missing) = if there { (certificate, key) } else { (key, certificate) };
-                let message = format!("there is {} without {}", there.display(), missing.display());
+                let message = format!("file {} exists, but {} is missing", there.display(), missing.display());
                 Err(Error::new(ErrorKind::ConfigurationFile, message)
-                    .hint("Bring the missing file back, or choose another directory for a new authority."))
+                    .hint("Restore the missing file, or choose another directory for a new authority."))
             }
         }
     }
 
-    /// The authority with this certificate and key, as [`Authority::certificate`] and its file `ca-key.pem` have them.
+    /// Loads an authority from its certificate ([`Authority::certificate`]) and the contents of `ca-key.pem`.
     ///
     /// # Errors
-    /// `ConfigurationFile`: the key is none.
+    /// `ConfigurationFile` if the key is invalid.
     pub fn from_pem(certificate: String, key: &str) -> Result<Authority> {
-        let unread = |error| Error::new(ErrorKind::ConfigurationFile, format!("the authority's key: {error}"));
+        let unread = |error| {
+            Error::new(
+                ErrorKind::ConfigurationFile,
+                format!("could not parse the certificate authority's key: {error}"),
+            )
+        };
         let key = KeyPair::from_pem(key).map_err(unread)?;
         Ok(Authority { certificate, issuer: Issuer::new(of_authority(&key), key) })
     }
 
-    /// The certificate that every node has to know, as PEM.
+    /// Returns the authority's certificate in PEM format. Every node needs it.
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
-    /// Makes the certificate of a node, which others reach at these hosts: names or IP addresses, without ports.
+    /// Issues a certificate for a node. `hosts` are its host names or IP addresses, without ports.
     ///
     /// # Errors
-    /// `InvalidParameterValue`: a host that is neither. `ConfigurationFile`: the authority's certificate has expired, or is not of its key.
+    /// `InvalidParameterValue` for an invalid host. `ConfigurationFile` if the authority's certificate has expired or
+    /// does not match its key.
     pub fn issue(&self, node: NodeId, hosts: &[String], validity: Duration) -> Result<Issued> {
         let name = node_name(node);
         let names: Vec<String> = std::iter::once(&name).chain(hosts).cloned().collect();
         let not_a_host = |error| {
-            let message = format!("among the hosts {}: {error}", hosts.join(", "));
-            Error::new(ErrorKind::InvalidParameterValue, message).hint("Give names or IP addresses, without ports.")
+            let message = format!("invalid host in list {}: {error}", hosts.join(", "));
+            Error::new(ErrorKind::InvalidParameterValue, message)
+                .hint("Specify host names or IP addresses, without ports.")
         };
         let mut params = CertificateParams::new(names).map_err(not_a_host)?;
         params.distinguished_name = common_name(name);
@@ -122,17 +130,17 @@ impl Authority {
         let key = KeyPair::generate().map_err(unmade)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(unmade)?.pem();
         let issued = Issued { node, certificate, key: key.serialize_pem() };
-        // Better found out here than at the node.
+        // Validate the certificate now, rather than when the node starts.
         PeerTls::from_pem(self.certificate.as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes())?;
         Ok(issued)
     }
 }
 
 impl Issued {
-    /// Writes certificate and key into a directory, in place of older ones of the node. Returns the two files.
+    /// Writes the certificate and key to a directory, replacing the node's existing files. Returns both paths.
     ///
     /// # Errors
-    /// `Io`.
+    /// `Io` if a file cannot be written.
     pub fn save(&self, directory: &Path) -> Result<(PathBuf, PathBuf)> {
         let name = node_name(self.node);
         let (certificate, key) = (directory.join(format!("{name}.pem")), directory.join(format!("{name}-key.pem")));
@@ -142,7 +150,7 @@ impl Issued {
     }
 }
 
-/// Keys are nobody's business.
+/// Omits the private key.
 impl fmt::Debug for Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authority").field("certificate", &self.certificate).finish_non_exhaustive()
@@ -155,13 +163,13 @@ impl fmt::Debug for Issued {
     }
 }
 
-/// The name by which a certificate says whose it is.
+/// Returns the subject name that identifies a node in its certificate.
 pub(super) fn node_name(node: NodeId) -> String {
     format!("node-{node}")
 }
 
-/// What the certificate of an authority says. It follows from the key, so that the key alone is enough to sign in its name; and it
-/// is another for each, so that one is not taken for the other.
+/// Returns the parameters of an authority's certificate. They are derived from the key, so the key alone is enough to
+/// sign, and different authorities have different names.
 fn of_authority(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     let id: String = params.key_identifier(key).iter().take(4).map(|byte| format!("{byte:02x}")).collect();
@@ -184,14 +192,14 @@ fn valid(params: &mut CertificateParams, validity: Duration) {
     params.not_after = epoch + now + validity;
 }
 
-/// What happens to a file that is there.
+/// How to treat an existing file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Existing {
     Stays,
     Goes,
 }
 
-/// Writes a file that only its owner may read. Certificates need not be secret, but nobody else needs them either.
+/// Writes a file that only its owner can read. Certificates are not secret, but no other user needs them.
 fn write(path: &Path, content: &str, existing: Existing) -> Result<()> {
     if existing == Existing::Goes && path.exists() {
         fs::remove_file(path).map_err(|error| io(path, &error))?;
@@ -216,7 +224,7 @@ fn io(path: &Path, error: &std::io::Error) -> Error {
 }
 
 fn unmade(error: rcgen::Error) -> Error {
-    Error::internal(format!("cannot make a certificate: {error}"))
+    Error::internal(format!("could not generate certificate: {error}"))
 }
 
 #[cfg(test)]
@@ -237,7 +245,7 @@ mod tests {
         let key = fs::read(directory.path().join("ca-key.pem"))?;
         let again = Authority::in_directory(directory.path(), HOUR)?;
         assert_eq!(first.certificate(), again.certificate());
-        // Signed with the same key, or it could not be issued.
+        // Issuing succeeds only if the reloaded key matches the certificate.
         let node = again.issue(NodeId(3), &["localhost".to_owned(), "::1".to_owned()], HOUR)?;
         for _ in 0..2 {
             let (certificate, _) = node.save(directory.path())?;

@@ -1,19 +1,23 @@
-//! Ways around a cut: two nodes that do not reach each other are connected by a third one that reaches both.
+//! Routes around partial network partitions: two nodes that cannot reach each other communicate through a third node
+//! that reaches both.
 //!
-//! Most faults of networks between hosts concern some pairs of them only (a switch's port, a firewall's rule, a route), and a database that takes each node for
-//! either there or gone does badly then: what one node has prepared at another holds locks that nobody who could free them gets at. After Alfatafta, Alkhatib, Alquraan
-//! and Al-Kiswany, *Toward a Generic Fault Tolerance Technique for Partial Network Partitioning* (OSDI 2020), the nodes are an overlay network that routes around
-//! such cuts, and nothing above it knows of them.
+//! Most network faults affect only some pairs of hosts (a switch port, a firewall rule, a route). A database that
+//! treats each node as either up or down handles them badly: a transaction prepared at another node holds locks that
+//! its coordinator cannot release. Following Alfatafta, Alkhatib, Alquraan and Al-Kiswany, *Toward a Generic Fault
+//! Tolerance Technique for Partial Network Partitioning* (OSDI 2020), the nodes form an overlay network that hides such
+//! partitions from the layers above.
 //!
-//! * Whoever does not reach a node asks all that it does reach whether they do, and the node itself once more. The first who says yes is the way there from then on.
-//! * What was begun over the old way is given up at both ends first, as it holds locks until it is over.
-//! * While there is a detour, the node is asked directly once more every second, and the detour ends with the first answer. Conversations that were begun on
-//!   it go on, and end with the node between.
-//! * Nobody is asked on a detour to make another one, so nothing goes in circles.
+//! * A node that cannot reach a peer probes it once more and asks all reachable nodes whether they can reach it. The
+//!   first that can becomes the relay.
+//! * Both ends first close the direct connections, because transactions on them hold locks until they end.
+//! * While a detour exists, the peer is probed directly every second, and the first response ends the detour. Streams
+//!   that were opened through the relay keep using it, and end if it fails.
+//! * A relay uses only direct connections, so routes cannot loop.
 //!
-//! A node that speaks for another one is believed: all have proved to be of the cluster, and each could change its own rows as well.
+//! A relay is trusted to name the original sender. Every node is an authenticated cluster member and could modify its
+//! own rows anyway.
 //!
-//! Invariant: a failure says no more than is known, as [`Failure`] has it, also if it was found by the node between.
+//! Invariant: a [`Failure`] never claims more certainty about delivery than is known, even if the relay detected it.
 
 use super::hand_on;
 use atoll_macros::dyn_async;
@@ -34,36 +38,36 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// How often it is looked whether a node with a detour can be reached directly again.
+/// The interval between checks of whether a node behind a detour is directly reachable again.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// How long a node that is there may take to say so. Whoever has waited for less than that has learnt nothing about the way.
+/// The time within which a live node responds to a probe. A shorter timeout is no evidence of a partition.
 const SOON: Duration = Duration::from_millis(500);
 
-/// Between searches for a way to the same node, while there is none.
+/// The minimum interval between unsuccessful searches for a route to the same node.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Nodes that can be asked for the way, at most.
+/// The maximum number of candidate relays.
 const COMPANIONS: usize = 1000;
 
-/// What is asked by [`Service::Detours`]. The bytes of what is passed on follow.
+/// The header of a [`Service::Detours`] request. Any forwarded payload follows it.
 #[derive(Serialize, Deserialize)]
 enum Question {
-    /// `()`: it is there.
+    /// Probes the receiver. Returns `()`.
     Here,
-    /// `()`: it reaches the node at this address. An error: it does not.
+    /// Asks the receiver to probe the node at this address. Returns `()` if that succeeds, and an error otherwise.
     Reaches(String),
-    /// `()`: whoever asks has lost its connections to the node at this address, which is to be told.
+    /// Asks the receiver to tell the node at this address that the sender has lost its connections to it. Returns `()`.
     Sever(String),
-    /// `()`: this node has lost those that it had made.
+    /// Reports that the given node has lost the connections that it opened to the receiver. Returns `()`.
     Severed(NodeId),
-    /// To be passed on to the node at this address, and asked there within this time. The answer is a [`Passed`].
+    /// Asks the receiver to forward the payload to this address, with the given timeout. The response is a [`Passed`].
     To { address: String, service: String, within: Duration },
-    /// Passed on for this node.
+    /// A payload that was forwarded on behalf of the given node.
     For { from: NodeId, service: String },
 }
 
-/// What has become of a question that was passed on. The bytes of an answer follow.
+/// The outcome of a forwarded request. The bytes of a successful response follow it.
 #[derive(Serialize, Deserialize)]
 enum Passed {
     Answer,
@@ -96,53 +100,53 @@ impl Passed {
 
 fn write(head: &impl Serialize, rest: &[u8]) -> Result<Bytes> {
     let written = postcard::to_extend(head, Vec::with_capacity(rest.len() + 64));
-    let mut bytes = written.map_err(|error| Error::internal(format!("a message that cannot be written: {error}")))?;
+    let mut bytes = written.map_err(|error| Error::internal(format!("could not encode relay message: {error}")))?;
     bytes.extend_from_slice(rest);
     Ok(bytes.into())
 }
 
 fn read<T: for<'a> Deserialize<'a>>(message: &Bytes) -> Result<(T, Bytes)> {
-    let malformed = |error| Error::new(ErrorKind::ProtocolViolation, format!("a malformed message: {error}"));
+    let malformed = |error| Error::new(ErrorKind::ProtocolViolation, format!("malformed relay message: {error}"));
     let (head, rest) = postcard::take_from_bytes(message).map_err(malformed)?;
     Ok((head, message.slice_ref(rest)))
 }
 
-/// A node's way to others, with detours. A clone is the same.
+/// A transport that relays through other nodes when necessary. Clones share their state.
 #[derive(Clone)]
 pub struct Detours(Arc<Ways>);
 
 struct Ways {
     direct: Arc<dyn Transport>,
-    /// Whether there is any detour.
+    /// True if any detour exists.
     any: AtomicBool,
     known: Mutex<Known>,
-    /// A detour has ended.
+    /// Signalled when a detour ends.
     left: Notify,
 }
 
 #[derive(Default)]
 struct Known {
-    /// Addresses of nodes that have answered directly when they were last asked.
+    /// The addresses of the nodes that responded to their last direct request.
     companions: BTreeSet<String>,
-    /// By whom a node is reached.
+    /// The relay's address for each node that has a detour.
     detours: BTreeMap<String, String>,
-    /// When the last search for a way to a node began; `None`: it is under way.
+    /// The time of the last search for a route to each node, or `None` while it is in progress.
     searches: BTreeMap<String, Option<Instant>>,
 }
 
 impl Detours {
-    /// Goes this way where it can.
+    /// Wraps a transport, which is used directly whenever possible.
     pub fn around(direct: Arc<dyn Transport>) -> Detours {
         Detours(Arc::new(Ways { direct, any: AtomicBool::new(false), known: Mutex::default(), left: Notify::new() }))
     }
 
-    /// Who answers for [`Service::Detours`]: passes on what is for others, and has these answer what was passed on to this node. `sever` is told whose connections to
-    /// this node are lost.
+    /// Returns the handler for [`Service::Detours`]. It forwards requests for other nodes, and passes those for this
+    /// node to `own`. `sever` is called with each node that has lost its connections to this one.
     pub fn answerer(&self, own: Answerers, sever: impl Fn(NodeId) + Send + Sync + 'static) -> Arc<dyn Answerer> {
         Arc::new(Between { direct: self.0.direct.clone(), own, sever: Box::new(sever) })
     }
 
-    /// By whom a node is reached now, if not directly.
+    /// Returns the address of the relay for a node, or `None` if it is reached directly.
     pub fn to(&self, address: &str) -> Option<String> {
         self.0.detour(address)
     }
@@ -164,9 +168,9 @@ impl Transport for Detours {
         }
         let answer = self.0.direct.ask(address, service, question, within).await;
         match &answer {
-            // Both are asked of each node all the time, so the others need not be looked at.
+            // Every node receives these two services regularly, so they suffice to track reachability.
             Ok(_) if matches!(service, Service::Membership | Service::Sites) => self.0.reaches(address),
-            // That nobody listens may also be said by somebody on the way.
+            // A refused connection may also come from a firewall on the path.
             Err(Failure::Unreached(_) | Failure::Absent(_)) => self.0.doubt(address),
             Err(Failure::Lost(_)) if within >= SOON => self.0.doubt(address),
             _ => {}
@@ -221,14 +225,14 @@ impl Ways {
         }
     }
 
-    /// What it says of a node that whoever is to pass a message on to it does not.
+    /// Converts a failure to reach the relay to a failure for the destination.
     fn failed(&self, address: &str, by: &str, failure: Failure) -> Failure {
         match failure {
             Failure::Absent(error) | Failure::Unreached(error) => {
                 self.leave(address, by);
                 Failure::Unreached(error)
             }
-            // It may have been passed on.
+            // The request may have been forwarded.
             other => other,
         }
     }
@@ -240,7 +244,7 @@ impl Ways {
         }
     }
 
-    /// A detour is of no use any more.
+    /// Removes a detour if it still uses the given relay.
     fn leave(&self, address: &str, by: &str) {
         let mut known = self.known.lock();
         if known.detours.get(address).is_some_and(|current| current == by) {
@@ -250,7 +254,7 @@ impl Ways {
         }
     }
 
-    /// A node does not answer: looks for a way around, unless that was tried just now.
+    /// Starts a search for a detour to an unresponsive node, unless there was one recently.
     fn doubt(self: &Arc<Self>, address: &str) {
         {
             let mut known = self.known.lock();
@@ -259,17 +263,17 @@ impl Ways {
             if known.companions.is_empty() || !known.searches.get(address).is_none_or(is_due) {
                 return;
             }
-            // What was found out long ago is of no interest any more.
+            // Remove expired entries.
             known.searches.retain(|_, last| last.is_none_or(|last| last.elapsed() < PAUSE));
             known.searches.insert(address.to_owned(), None);
         }
         tokio::spawn(seek(Arc::downgrade(self), address.to_owned()));
     }
 
-    /// Whether a node answers by itself.
+    /// Returns true if the node responds to a direct probe.
     async fn is_near(&self, address: &str) -> bool {
         let Ok(question) = write(&Question::Here, &[]) else { return false };
-        // Time enough for the transport to give up a connection that brings nothing any more, and for a node that is slow.
+        // Allow time for the transport to drop a dead connection, and for a slow node to respond.
         let answer = self.direct.ask(address, Service::Detours, question, 2 * SOON).await;
         let is_near = matches!(answer, Ok(_) | Err(Failure::Answered(_)));
         if is_near {
@@ -278,13 +282,13 @@ impl Ways {
         is_near
     }
 
-    /// Whether another node reaches one.
+    /// Returns true if the given relay can reach the node.
     async fn guides(&self, by: &str, address: &str) -> bool {
         let Ok(question) = write(&Question::Reaches(address.to_owned()), &[]) else { return false };
         self.direct.ask(by, Service::Detours, question, 2 * SOON).await.is_ok()
     }
 
-    /// The first of the others that reaches a node.
+    /// Returns the first other node that reports that it can reach the node.
     async fn guide(&self, address: &str) -> Option<String> {
         let companions: Vec<String> =
             self.known.lock().companions.iter().filter(|other| *other != address).cloned().collect();
@@ -293,42 +297,43 @@ impl Ways {
         asked.filter_map(std::future::ready).next().await
     }
 
-    /// Finds a detour, if a node needs one and there is one.
+    /// Establishes a detour, if the node needs one and a relay is available.
     async fn find(&self, address: &str) -> Option<String> {
-        // Who is only slow needs none.
+        // A node that is merely slow needs no detour.
         let (is_near, guide) = tokio::join!(self.is_near(address), self.guide(address));
         let by = guide.filter(|_| !is_near)?;
-        // It may have stopped between the two answers.
+        // Check again, because the node may have stopped between the two probes.
         if !self.guides(&by, address).await {
             return None;
         }
-        tracing::warn!(node = address, by, "a node is not reached; another one passes on what is for it");
-        // Whatever is under way holds others up until it is known to be over, here and there.
+        tracing::warn!(node = address, by, "node is not directly reachable; relaying through another node");
+        // Close the direct connections at both ends. Their transactions block others until they are known to have
+        // ended.
         self.direct.give_up(address);
         if let Ok(question) = write(&Question::Sever(address.to_owned()), &[])
             && let Err(failure) = self.direct.ask(&by, Service::Detours, question, 2 * SOON).await
         {
-            tracing::debug!(node = address, %failure, "a node does not know yet which of its connections are lost");
+            tracing::debug!(node = address, %failure, "could not notify node of its lost connections");
         }
         self.known.lock().detours.insert(address.to_owned(), by.clone());
         self.any.store(true, Ordering::Relaxed);
         Some(by)
     }
 
-    /// Whether a detour is still needed, and leads there.
+    /// Returns true if a detour is still needed and still works.
     async fn holds(&self, address: &str, by: &str) -> bool {
         if self.detour(address).is_none() {
             return false;
         }
         let (is_near, guides) = tokio::join!(self.is_near(address), self.guides(by, address));
         if is_near {
-            tracing::info!(node = address, "a node is reached directly again");
+            tracing::info!(node = address, "node is directly reachable again");
         }
         guides && !is_near && self.detour(address).is_some()
     }
 }
 
-/// Looks for a way to a node, and after the one that it finds until none is needed any more.
+/// Searches for a detour to a node and monitors it until none is needed.
 async fn seek(ways: Weak<Ways>, address: String) {
     while let Some(this) = ways.upgrade() {
         let Some(by) = this.find(&address).await else {
@@ -338,7 +343,7 @@ async fn seek(ways: Weak<Ways>, address: String) {
         drop(this);
         loop {
             let Some(this) = ways.upgrade() else { return };
-            // Whoever has lost it needs another one at once.
+            // Wake early if a detour fails, so that it is replaced immediately.
             let _ = tokio::time::timeout(EVERY, this.left.notified()).await;
             if !this.holds(&address, &by).await {
                 this.leave(&address, &by);
@@ -348,7 +353,7 @@ async fn seek(ways: Weak<Ways>, address: String) {
     }
 }
 
-/// The node between two others, and the end of a detour.
+/// Handles [`Service::Detours`], both as a relay and as the destination.
 struct Between {
     direct: Arc<dyn Transport>,
     own: Answerers,
@@ -362,8 +367,8 @@ impl Between {
 }
 
 fn service(name: &str) -> Result<Service> {
-    let known = Service::by_name(name).filter(|service| *service != Service::Detours);
-    known.ok_or_else(|| Error::unsupported(format!("passing on what is for the service {name}")))
+    let found = Service::by_name(name).filter(|service| *service != Service::Detours);
+    found.ok_or_else(|| Error::unsupported(format!("relaying requests for service {name} is not supported")))
 }
 
 #[dyn_async]
@@ -406,21 +411,21 @@ impl Answerer for Between {
                 self.own.of(service(&name)?)?.converse(from, rest, conversation).await
             }
             Question::Here | Question::Reaches(_) | Question::Sever(_) | Question::Severed(_) => {
-                Err(Error::new(ErrorKind::ProtocolViolation, "a conversation that is none"))
+                Err(Error::new(ErrorKind::ProtocolViolation, "this relay request cannot open a stream"))
             }
         }
     }
 }
 
-/// Carries what both sides of a conversation say, until the one that was asked has ended it, or nothing more is said to anybody who listens.
+/// Forwards both directions of a stream until the destination ends it or no receiver remains.
 async fn carry(asking: Conversation, onward: Conversation) {
-    // With its end the one that was asked hears that nothing more comes, and may go on talking.
+    // Completing this drops the sender, which tells the destination that no more input follows. It may keep responding.
     let there = async move { hand_on(asking.incoming, &onward.outgoing).await };
     let back = hand_on(onward.incoming, &asking.outgoing);
     match select(pin!(there), pin!(back)).await {
         Either::Left((_, back)) => _ = back.await,
         Either::Right((true, _)) => {}
-        // Who does not listen may still have something to say.
+        // The client has stopped receiving, but may still be sending.
         Either::Right((false, there)) => _ = there.await,
     }
 }

@@ -1,13 +1,13 @@
-//! A thread that does nothing but wait for events, and what they ask for at once.
+//! A dedicated thread that runs a single-threaded runtime for I/O.
 //!
-//! Invariant: what runs here does not work for long.
+//! Invariant: tasks on it never run for long without yielding.
 
 use atoll_model::{Error, ErrorKind, Result};
 use std::io;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// The thread. It ends when this is dropped, with everything that runs there.
+/// An event loop thread. Dropping this stops the thread and all of its tasks.
 #[derive(Debug)]
 pub struct EventLoop {
     handle: Handle,
@@ -15,24 +15,25 @@ pub struct EventLoop {
 }
 
 impl EventLoop {
-    /// Starts it.
+    /// Starts the thread.
     ///
     /// # Errors
-    /// `Io`: the operating system gives no thread or no event queue.
+    /// `Io` if the operating system cannot create the thread or its event queue.
     pub fn start(name: &str) -> Result<Self> {
-        Self::begin(name).map_err(|error| Error::new(ErrorKind::Io, format!("cannot start thread \"{name}\": {error}")))
+        Self::begin(name)
+            .map_err(|error| Error::new(ErrorKind::Io, format!("could not start thread \"{name}\": {error}")))
     }
 
     fn begin(name: &str) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (running, dropped) = oneshot::channel::<()>();
-        // What ends the thread is that nobody can say anything any more.
+        // The thread ends when the sender is dropped.
         std::thread::Builder::new().name(name.to_owned()).spawn(move || drop(runtime.block_on(dropped)))?;
         Ok(EventLoop { handle, _running: running })
     }
 
-    /// Where its tasks are to be spawned.
+    /// Returns the handle for spawning tasks on this event loop.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }

@@ -1,6 +1,7 @@
-//! Nodes within one process, and a network between them that can be cut: for tests of whatever speaks to other nodes.
+//! An in-process network that can be partitioned, for testing code that communicates with other nodes.
 //!
-//! Invariant: as over a real network, a question that was cut off on its way there is unreached, and one whose answer was cut off is lost.
+//! Invariant: as on a real network, a request that cannot be delivered is `Unreached`, and one whose response is cut
+//! off is `Lost`.
 
 use super::{hand_on, hold};
 use atoll_macros::dyn_async;
@@ -14,48 +15,48 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// A network of nodes in one process. Clones are the same network.
+/// A network of nodes in one process. Clones share it.
 #[derive(Clone, Default)]
 pub struct Network(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// A way was cut.
+    /// Signalled when a link is cut or a node is killed.
     cut: Notify,
 }
 
 #[derive(Default)]
 struct State {
     nodes: BTreeMap<String, Answerers>,
-    /// From, to.
+    /// The cut links, as (from, to) addresses.
     cuts: BTreeSet<(String, String)>,
 }
 
 impl Network {
-    /// The way of the node at this address to others. It need not listen for that.
+    /// Returns the transport of the node at an address. The node need not be listening.
     pub fn of(&self, node: NodeId, address: &str) -> Arc<dyn Transport> {
         Arc::new(Way { network: self.clone(), node, address: address.to_owned() })
     }
 
-    /// Has a node answer at an address.
+    /// Registers a node's handlers at an address.
     pub fn listen(&self, address: &str, answerers: Answerers) {
         self.0.state.lock().nodes.insert(address.to_owned(), answerers);
     }
 
-    /// The process at an address is gone.
+    /// Simulates the death of the process at an address.
     pub fn kill(&self, address: &str) {
         self.0.state.lock().nodes.remove(address);
         self.0.cut.notify_waiters();
     }
 
-    /// Nothing gets from one address to another any more. The other way is a cut of its own.
+    /// Blocks traffic from one address to another. The opposite direction is cut separately.
     pub fn cut(&self, from: &str, to: &str) {
         self.0.state.lock().cuts.insert((from.to_owned(), to.to_owned()));
         self.0.cut.notify_waiters();
     }
 
-    /// Every way is open again.
+    /// Restores all links.
     pub fn heal(&self) {
         self.0.state.lock().cuts.clear();
     }
@@ -65,7 +66,7 @@ impl Network {
         state.nodes.contains_key(to) && !state.cuts.contains(&(from.to_owned(), to.to_owned()))
     }
 
-    /// Resolves when the way between two nodes is cut, in whichever direction.
+    /// Completes when the link between two nodes is cut in either direction.
     async fn broken(&self, one: &str, other: &str) {
         loop {
             let cut = self.0.cut.notified();
@@ -99,12 +100,12 @@ struct Way {
 impl Way {
     fn answerers(&self, address: &str) -> Result<Answerers, Failure> {
         let found = self.network.0.state.lock().nodes.get(address).cloned();
-        let absent = || Error::new(ErrorKind::SiteUnavailable, format!("nobody listens at {address}"));
+        let absent = || Error::new(ErrorKind::SiteUnavailable, format!("connection refused at {address}"));
         let found = found.ok_or_else(|| Failure::Absent(absent()))?;
         if self.network.is_open(&self.address, address) {
             Ok(found)
         } else {
-            Err(Failure::unreached(address, "the network is cut"))
+            Err(Failure::unreached(address, "the network is partitioned"))
         }
     }
 }
@@ -114,7 +115,7 @@ impl Transport for Way {
     async fn ask(&self, address: &str, service: Service, question: Bytes, within: Duration) -> Result<Bytes, Failure> {
         bounded(service, &question).map_err(Failure::Unreached)?;
         let answerer = self.answerers(address)?.of(service).cloned().map_err(Failure::Answered)?;
-        // In a task of its own: who asks may go, and the answerer goes on, as over a network.
+        // Use a separate task, so that the handler continues if the caller is cancelled, as on a real network.
         let node = self.node;
         let answering = tokio::spawn(async move { answerer.answer(node, question).await });
         tokio::select! {
@@ -122,8 +123,8 @@ impl Transport for Way {
                 Ok(answer) => answer.and_then(|answer| bounded(service, &answer).map(|()| answer)).map_err(Failure::Answered),
                 Err(panic) => Err(Failure::lost(address, panic)),
             },
-            () = self.network.broken(&self.address, address) => Err(Failure::lost(address, "the network was cut")),
-            () = tokio::time::sleep(within) => Err(Failure::lost(address, format!("no answer within {within:?}"))),
+            () = self.network.broken(&self.address, address) => Err(Failure::lost(address, "the network was partitioned")),
+            () = tokio::time::sleep(within) => Err(Failure::lost(address, format!("no response within {within:?}"))),
         }
     }
 
@@ -134,7 +135,7 @@ impl Transport for Way {
         let (there, theirs) = Conversation::pair();
         let carry = |from, to, back_to: &str| {
             let (network, me, other) = (self.network.clone(), self.address.clone(), address.to_owned());
-            let lost = Failure::lost(back_to, "the network was cut").error();
+            let lost = Failure::lost(back_to, "the network was partitioned").error();
             tokio::spawn(async move {
                 tokio::select! {
                     _ = hand_on(from, &to) => {}

@@ -1,4 +1,4 @@
-//! Ways between the nodes of a cluster.
+//! Transports between the nodes of a cluster.
 
 pub mod certificates;
 pub mod detour;
@@ -16,19 +16,19 @@ use futures::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-/// Has an answerer hold a conversation to its end, and tells the other side if that was an error. A panic is one: nobody may take it for an
-/// end in order.
+/// Runs a stream handler to completion and sends any error to the client. A panic is sent as an error, so that it is
+/// not mistaken for a normal end.
 async fn hold(answerer: Arc<dyn Answerer>, from: NodeId, opening: Bytes, conversation: Conversation) {
     let back = conversation.outgoing.clone();
-    // The conversation goes with the panic, and nobody sees the answerer half changed who does not see that anyway.
+    // Unwind safety: the stream is dropped by the panic, and the handler is already shared with other callers.
     let held = AssertUnwindSafe(answerer.converse(from, opening, conversation)).catch_unwind().await;
-    if let Err(error) = held.unwrap_or_else(|_| Err(Error::internal("whoever held the conversation has panicked"))) {
-        // Whoever does not listen any more need not know.
+    if let Err(error) = held.unwrap_or_else(|_| Err(Error::internal("stream handler panicked"))) {
+        // Ignore the error if the client has stopped receiving.
         let _ = back.fail(error).await;
     }
 }
 
-/// Hands on what comes in, up to and with what it ends with. False: whoever was to hear it does not listen any more.
+/// Forwards messages, including a final error, until the stream ends. Returns false if the receiver has closed.
 async fn hand_on(mut from: Incoming, to: &Outgoing) -> bool {
     loop {
         let message = tokio::select! {

@@ -1,4 +1,4 @@
-//! What connections between nodes are made of: TCP, or a network that is simulated, in which nodes can be tested.
+//! The byte streams beneath connections between nodes: TCP, or a simulated network for tests.
 
 use atoll_macros::dyn_async;
 use std::fmt;
@@ -7,44 +7,44 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
-/// A connection: bytes both ways, in their order, or an end.
+/// A bidirectional, ordered byte stream.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Connection for S {}
 
-/// A network.
+/// A network that can open and accept connections.
 #[dyn_async]
 pub trait Sockets: Send + Sync + fmt::Debug {
     /// Connects to an address.
     ///
     /// # Errors
-    /// `ConnectionRefused`: nobody listens there. Others: it is not known whether somebody does.
+    /// `ConnectionRefused` if no process is listening there. Any other error leaves that unknown.
     async fn connect(&self, address: SocketAddr) -> io::Result<Box<dyn Connection>>;
 
-    /// Listens at an address; port 0 stands for any that is free.
+    /// Listens at an address. Port 0 selects any free port.
     ///
     /// # Errors
-    /// It cannot be had.
+    /// Fails if the address cannot be bound.
     async fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Listener>>;
 }
 
-/// Where connections come in.
+/// A listening socket.
 #[dyn_async]
 pub trait Listener: Send {
-    /// The address.
+    /// Returns the bound address.
     ///
     /// # Errors
-    /// The network does not say.
+    /// Fails if the address cannot be determined.
     fn address(&self) -> io::Result<SocketAddr>;
 
-    /// The next connection, and where it comes from. Whoever gives up waiting loses none.
+    /// Accepts the next connection and returns it with the peer's address. This is cancellation-safe.
     ///
     /// # Errors
-    /// It cannot be taken now.
+    /// Fails if a connection cannot be accepted at the moment.
     async fn accept(&mut self) -> io::Result<(Box<dyn Connection>, SocketAddr)>;
 }
 
-/// TCP, which sends what is said at once.
+/// TCP with Nagle's algorithm disabled.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Tcp;
 
@@ -69,7 +69,7 @@ impl Listener for TcpListener {
 
     async fn accept(&mut self) -> io::Result<(Box<dyn Connection>, SocketAddr)> {
         let (stream, from) = TcpListener::accept(self).await?;
-        // Fails only for one that is closed already, which shows when it is read.
+        // This fails only for a closed connection, which the first read reports.
         let _ = stream.set_nodelay(true);
         Ok((Box::new(stream), from))
     }

@@ -1,4 +1,4 @@
-//! Answers to queries: large ones, several at once, given up, beside writes, and what they show of rows that change.
+//! Checks of query results: large, concurrent and abandoned ones, and their interaction with writes.
 
 use crate::queries::{answered, answers, compare, int, of, values, whole};
 use crate::reads::{MANY, before_later_writes, large};
@@ -36,7 +36,7 @@ fn many(at: &Replica) -> SiteQuery {
     SiteQuery { filter, batch_size: 1000, ..whole(at) }
 }
 
-/// Large answers that are used at the same time, and with scans.
+/// Checks that large results can be consumed concurrently with each other and with scans.
 pub async fn side_by_side(world: &World) -> TestResult {
     if !answers(world) {
         return Ok(());
@@ -49,7 +49,7 @@ pub async fn side_by_side(world: &World) -> TestResult {
         let second = answered(&*branch, many(&at)).await?;
         let third = scanned(&*branch, &at, everything(&at)).await?;
         assert_eq!((second.len(), third.len()), (MANY as usize, MANY as usize));
-        // One that is given up hinders nobody.
+        // An abandoned result must not block other operations.
         for _ in 0..5 {
             let mut given_up = branch.query(many(&at))?;
             given_up.next().await.ok_or("rows")??;
@@ -63,7 +63,7 @@ pub async fn side_by_side(world: &World) -> TestResult {
     Ok(())
 }
 
-/// An answer that nobody would live to see the end of is stopped when it is given up.
+/// Checks that dropping the result of a practically endless query cancels it.
 pub async fn given_up(world: &World) -> TestResult {
     if !answers(world) {
         return Ok(());
@@ -85,7 +85,7 @@ pub async fn given_up(world: &World) -> TestResult {
     Ok(())
 }
 
-/// What is written after a query has begun is not in its answer; what was written before is.
+/// Checks that a query sees the writes made before it started, but not later ones.
 pub async fn later_writes(world: &World) -> TestResult {
     if !answers(world) {
         return Ok(());
@@ -95,7 +95,7 @@ pub async fn later_writes(world: &World) -> TestResult {
     before_later_writes(world, &at, &levels, |branch| branch.query(many(&at))).await
 }
 
-/// A row that a query has shown and another has changed since is not taken for unchanged when it is locked.
+/// Checks that locking reports a row as changed if another transaction updated it after a query returned it.
 pub async fn rows_that_change(world: &World) -> TestResult {
     if !answers(world) {
         return Ok(());
@@ -118,7 +118,7 @@ pub async fn rows_that_change(world: &World) -> TestResult {
         assert_eq!(locked.row.map(|row| row[2].clone()), Some(Value::Int8(7)));
         assert!(!lock(&*branch, &at, 1).await?.changed, "written: {written}");
     }
-    // A transaction of one moment cannot lock it.
+    // Under `RepeatableRead`, locking the changed row fails.
     let at = world.accounts(5).await?;
     let branch = world.begin(Isolation::RepeatableRead).await?;
     assert_eq!(answered(&*branch, whole(&at)).await?.len(), 5);

@@ -1,4 +1,4 @@
-//! A network that loses the answer to one message.
+//! A TCP proxy that drops the response to one message.
 
 use crate::faults::Outcomes;
 use std::net::SocketAddr;
@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-/// A connection to the server, which ends without a word when the server has answered a message that contains a text.
+/// Starts a proxy that, once armed, closes a connection instead of delivering the response to a message that contains
+/// `at`.
 ///
-/// `ends` tells whether an answer does so with these bytes: a client that is cut off before may have the server stop half-way.
+/// `ends` returns true if the given bytes complete a response. Closing earlier could make the server stop partway
+/// through.
 pub async fn cutting_proxy(
     to: SocketAddr,
     at: &'static str,
@@ -41,7 +43,7 @@ pub async fn cutting_proxy(
                 let backward = async {
                     let mut buffer = vec![0; 1 << 16];
                     while let Ok(n @ 1..) = from_server.read(&mut buffer).await {
-                        // The server does it, the client will not hear of it.
+                        // The server executes the command, but the client does not get the response.
                         let is_over = match cut.load(Ordering::Relaxed) {
                             true => ends(&buffer[..n]),
                             false => to_client.write_all(&buffer[..n]).await.is_err(),
@@ -58,19 +60,21 @@ pub async fn cutting_proxy(
     Ok((address, armed))
 }
 
-/// Whether PostgreSQL's answer ends here: with ReadyForQuery, and the transaction's state.
+/// Returns true if the bytes end with PostgreSQL's ReadyForQuery message.
 pub fn ends_at_postgresql(answer: &[u8]) -> bool {
     matches!(answer, [.., b'Z', 0, 0, 0, 5, _])
 }
 
-/// Whether the answers to a message of several statements end here: each has a packet, which says whether more follow.
+/// Returns true if the bytes complete the response to a multi-statement query. Each statement's packet has a flag for
+/// more results.
 pub fn ends_at_mariadb(mut answers: &[u8]) -> bool {
     const MORE_FOLLOW: u8 = 8;
     let mut last = false;
     while let [low, middle, high, _number, rest @ ..] = answers {
         let length = u32::from_le_bytes([*low, *middle, *high, 0]) as usize;
         let Some((packet, others)) = rest.split_at_checked(length) else { return false };
-        // After the mark of success: rows and number, which are 0 here, then the state. What is no success is the end.
+        // An OK packet has the affected rows and the insert id, both 0 here, followed by the status flags. Any other
+        // packet ends the response.
         last = !matches!(packet, [0, 0, 0, state, ..] if state & MORE_FOLLOW != 0);
         answers = others;
     }

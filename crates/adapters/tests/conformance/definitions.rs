@@ -1,4 +1,4 @@
-//! Copies' storage: made, changed, purged.
+//! Checks of creating, altering and purging the storage of replicas.
 
 use crate::world::{
     TestResult, World, account, accounts, begin, column, count, everything, failure, index, insert, key, replica, rows,
@@ -19,7 +19,7 @@ pub async fn again_and_undone(world: &World) -> TestResult {
     branch.commit().await?;
     world.write(&at, vec![insert(1, "1@x", 1)]).await?;
 
-    // Undone, and made after all.
+    // Create a replica, roll that back, and create it again.
     let table = accounts();
     let other = replica(&table, 0, world.here().id());
     let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -37,7 +37,7 @@ pub async fn again_and_undone(world: &World) -> TestResult {
 
 pub async fn columns(world: &World) -> TestResult {
     let at = world.accounts(2).await?;
-    // RENAME, ADD with a value for the rows that are there, DROP NOT NULL, DROP COLUMN, one after the other.
+    // Apply RENAME COLUMN, ADD COLUMN with a value for existing rows, DROP NOT NULL and DROP COLUMN in sequence.
     let mut changed = (*at.table).clone();
     changed.columns[1].name = "mail \"address\"".into();
     let renamed = with(&at, changed.clone());
@@ -86,10 +86,10 @@ pub async fn indexes(world: &World) -> TestResult {
     branch.commit().await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
     assert_eq!(ids(rows(&*branch, &indexed, by_balance).await?), order);
-    // The engine's own DDL may wait for readers.
+    // End the transaction, because the engine's DDL may wait for readers.
     branch.rollback();
 
-    // Rows that break a new unique index.
+    // The existing rows violate a new unique index.
     changed.indexes.push(index(3, "accounts_balance_key", &[3], true));
     let unique = with(&at, changed.clone());
     let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -100,7 +100,7 @@ pub async fn indexes(world: &World) -> TestResult {
     assert_eq!(clash.detail_text(), Some("Key (balance)=(100) is duplicated."));
     branch.rollback();
 
-    // An index that goes takes its constraint along.
+    // Dropping an index removes its constraint.
     changed.indexes.retain(|i| i.id == IndexId(2));
     let dropped = with(&at, changed);
     let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -116,7 +116,7 @@ pub async fn indexes(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Purging one copy leaves the other, and can be done again.
+/// Checks that purging a replica is idempotent and does not affect another replica.
 pub async fn purging(world: &World) -> TestResult {
     let at = world.accounts(2).await?;
     let [here, there] = &world.sites;
@@ -128,14 +128,14 @@ pub async fn purging(world: &World) -> TestResult {
     for _ in 0..2 {
         here.purge(at.fragment).await?;
     }
-    // A new copy under the same id begins empty.
+    // A new replica with the same id starts empty.
     assert_eq!(world.rows(&world.create(&at.table).await?).await?.len(), 0);
     let branch = begin(there, Isolation::ReadCommitted).await?;
     assert!(branch.get(&copy, &key(1)).await?.is_some());
     Ok(())
 }
 
-/// A table that the engine cannot hold is refused with the reason, and holding it is no failure.
+/// Checks that an engine either supports a column type or rejects it with a reason.
 pub async fn what_cannot_be_held(world: &World) -> TestResult {
     let nested = SqlType::Array(Box::new(SqlType::Array(Box::new(SqlType::Int4))));
     for ty in [SqlType::Interval, nested] {

@@ -1,4 +1,5 @@
-//! Digests: those of the same rows are equal whatever the engine, and others after the smallest change. And drift, of which an untouched copy has none.
+//! Checks that equal rows have equal digests on every engine, that any change alters the digest, and that an unmodified
+//! replica has no drift.
 
 use crate::maria::Maria;
 use crate::world::{
@@ -10,7 +11,7 @@ use atoll_ports::site::{Isolation, KeyRange, Replica, RowChange};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// What the rows of a table add up to, by the words of the port alone.
+/// Computes the reference digest of rows, using only the `ports` crate.
 fn digest_of(table: &Table, rows: &[Row]) -> Digest {
     let mut digest = Digest::default();
     for row in rows {
@@ -52,7 +53,7 @@ fn numbers(scale: i8, precision: u32) -> Vec<Value> {
     [0, 1, -1, 10, 150, -150, 100, most, -most].map(|n| Value::Numeric(n, scale)).to_vec()
 }
 
-/// Values of every type that can be stored, with those that engines like to write in ways of their own.
+/// Returns sample values of every storable type, including those that engines tend to format differently.
 fn samples(special_floats: bool) -> Vec<(SqlType, Vec<Value>)> {
     let of = |ty: SqlType| SqlType::Array(Box::new(ty));
     let list = |items: Vec<Value>| Value::Array(items);
@@ -119,7 +120,8 @@ fn samples(special_floats: bool) -> Vec<(SqlType, Vec<Value>)> {
     ]
 }
 
-/// A table for each type, so that none stands in the way of another's being computed at the site; and one of all types.
+/// Checks one table for each type, so that an unsupported type does not prevent the site from computing the others, and
+/// one table with all types.
 pub async fn of_every_type(world: &World) -> TestResult {
     let samples = samples(world.traits.special_floats);
     for (ty, values) in &samples {
@@ -160,7 +162,7 @@ pub async fn of_every_type(world: &World) -> TestResult {
     Ok(())
 }
 
-/// One byte more, less or other; and what NULL, nothing and the borders of columns could hide.
+/// Checks that the digest detects single-byte changes, and distinguishes NULL, empty strings and column boundaries.
 pub async fn small_changes(world: &World) -> TestResult {
     let columns = vec![
         column(1, "id", SqlType::Int4, true),
@@ -198,7 +200,7 @@ pub async fn small_changes(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Digests of parts add up, and are those of the branch's view.
+/// Checks that the digests of ranges add up, and that they reflect the branch's snapshot.
 pub async fn of_parts(world: &World) -> TestResult {
     let at = world.accounts(50).await?;
     let part = |lower, upper| KeyRange { lower, upper };
@@ -221,7 +223,7 @@ pub async fn of_parts(world: &World) -> TestResult {
     assert_eq!(whole, digest_of(&at.table, &all));
     all.push(account(51, "51@x", 1));
     assert_eq!(digest_at(world, &at, &KeyRange::ALL).await?, digest_of(&at.table, &all));
-    // A transaction sees what it has written.
+    // A transaction's digest includes its own writes.
     let branch = world.begin(Isolation::ReadCommitted).await?;
     branch.apply(&at, vec![insert(52, "52@x", 2)]).await?;
     all.push(account(52, "52@x", 2));
@@ -229,7 +231,7 @@ pub async fn of_parts(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Every kind of index and constraint that is carried to a site.
+/// Checks a table with every kind of index and constraint that is created at a site.
 pub async fn no_drift(world: &World) -> TestResult {
     let columns = vec![
         column(1, "a", SqlType::Text, true),
@@ -245,7 +247,7 @@ pub async fn no_drift(world: &World) -> TestResult {
     Ok(())
 }
 
-/// A text that the server does not make, as it is longer than a packet, is made here.
+/// If a row's canonical text exceeds the server's packet size, Atoll computes the digest itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_too_large_for_the_server() -> TestResult {
     let server = Maria::start_with(&["max_allowed_packet=1M"]).await?;
@@ -255,7 +257,7 @@ async fn rows_too_large_for_the_server() -> TestResult {
     let at = replica(&table, 0, site.id());
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     branch.define(&at, None).await?;
-    // Its hexadecimal digits are twice as many.
+    // The hexadecimal text is twice as long as the value.
     let row = vec![Value::Int4(1), Value::Bytea(vec![7; 700_000])];
     branch.apply(&at, vec![RowChange::Insert(row.clone())]).await?;
     branch.commit().await?;

@@ -1,4 +1,5 @@
-//! What only embedded sites have: the node's own values are prepared with the rest, and coordinators come one after the other.
+//! Tests of features specific to embedded sites: preparing node metadata with a transaction, and fencing by coordinator
+//! epoch.
 
 use crate::world::{TestResult, accounts, begin, everything, failure, insert, replica, rows};
 use atoll_adapters::site::embedded::EmbeddedEngine;
@@ -14,7 +15,7 @@ fn open(dir: &Path) -> Result<Arc<EmbeddedEngine>> {
 }
 
 fn meta(branch: &dyn Branch) -> std::result::Result<&dyn Meta, &'static str> {
-    branch.meta().ok_or("no values of the node's own")
+    branch.meta().ok_or("the branch has no node metadata")
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-//! What can go wrong with a database across a network, whatever the engine: nothing hangs, nothing is half done, and what is wrong is said.
-//! `faults_postgres` and `faults_mysql` run these checks on their servers.
+//! Engine-independent checks of faults at an external database: nothing hangs, nothing is partially applied, and errors
+//! state the cause. `faults_postgres` and `faults_mysql` run them on their servers.
 
 use crate::world::{
     LOCK_TIMEOUT, TestResult, account, accounts, begin, column, count, definition, everything, failure, insert, key,
@@ -23,7 +23,7 @@ pub async fn made(site: &Arc<dyn Site>, count: i32) -> atoll_model::Result<Repli
     made_of(site, count, "x").await
 }
 
-/// As above, of rows that are as long as the address's domain makes them.
+/// Like `made`, but with the given email domain, which determines the row size.
 pub async fn made_of(site: &Arc<dyn Site>, count: i32, domain: &str) -> atoll_model::Result<Replica> {
     let at = replica(&accounts(), 0, site.id());
     let branch = begin(site, Isolation::ReadCommitted).await?;
@@ -37,7 +37,7 @@ pub async fn reads(site: &Arc<dyn Site>, at: &Replica) -> atoll_model::Result<bo
     Ok(begin(site, Isolation::ReadCommitted).await?.get(at, &key(1)).await?.is_some())
 }
 
-/// Waits until the site answers again.
+/// Waits until the site is available again.
 pub async fn back(site: &Arc<dyn Site>, at: &Replica) -> TestResult {
     let deadline = Instant::now() + Duration::from_secs(20);
     while let Err(error) = reads(site, at).await {
@@ -50,9 +50,10 @@ pub async fn back(site: &Arc<dyn Site>, at: &Replica) -> TestResult {
     Ok(())
 }
 
-/// Several scans of a statement share a branch, and its client hears of any of them: each says that the site is lost.
+/// Checks that every operation on a branch reports a site crash, because a statement's scans share the branch and the
+/// client may see any of their errors.
 pub async fn all_hear_of_a_crash(site: &Arc<dyn Site>, crash: impl FnOnce()) -> TestResult {
-    // More than the two portions that a scan keeps.
+    // More data than the two pages that a scan buffers.
     let at = made_of(site, 50_000, &"x".repeat(400)).await?;
     let mut readers = vec![];
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
@@ -74,22 +75,22 @@ pub async fn all_hear_of_a_crash(site: &Arc<dyn Site>, crash: impl FnOnce()) -> 
     Ok(())
 }
 
-/// A site that cannot be reached says why, at once, and does not show the password `wrong-one`.
+/// Checks that an unreachable site fails quickly with the cause, and does not reveal the password `wrong-one`.
 pub async fn wrong_address(site: &Arc<dyn Site>, says: &str) {
     let at = replica(&accounts(), 0, site.id());
-    // The first one finds out; the next ones know.
+    // The first attempt detects the failure, and later ones get the recorded error.
     for _ in 0..3 {
         let began = Instant::now();
         let error = reads(site, &at).await.expect_err(says);
         assert_eq!(error.kind(), ErrorKind::SiteUnavailable, "{error:?}");
         assert!(error.message().contains("site \"site1\" is unavailable"), "{error}");
         assert!(error.message().contains(says), "{error}");
-        assert!(!format!("{error:?} {site:?}").contains("wrong-one"), "a password is shown: {error:?}");
+        assert!(!format!("{error:?} {site:?}").contains("wrong-one"), "the error reveals the password: {error:?}");
         assert!(began.elapsed() < Duration::from_secs(2));
     }
 }
 
-/// A host that does not answer is waited for once, and not longer than allowed.
+/// Checks that only the first request waits for an unresponsive host, and only until the timeout.
 pub async fn silent_host(
     open: impl FnOnce(SocketAddr, &[(&str, &str)]) -> atoll_model::Result<Arc<dyn Site>>,
 ) -> TestResult {
@@ -104,14 +105,14 @@ pub async fn silent_host(
     Ok(())
 }
 
-/// A crash cuts off scans and writers, and keeps what is prepared.
+/// Checks that a crash fails scans and writers, but preserves prepared transactions.
 pub async fn crash_in_the_middle<S>(
     site: &Arc<dyn Site>,
     server: &mut S,
     crash: impl FnOnce(&mut S),
     start_again: impl AsyncFnOnce(&mut S) -> io::Result<()>,
 ) -> TestResult {
-    // More than the two portions that a scan keeps.
+    // More data than the two pages that a scan buffers.
     let at = made_of(site, 50_000, &"x".repeat(400)).await?;
     let gid = PreparedName::new("atoll_crash:1")?;
     let prepared = begin(site, Isolation::ReadCommitted).await?;
@@ -132,9 +133,9 @@ pub async fn crash_in_the_middle<S>(
             break;
         }
     }
-    assert_eq!(ended, Some(ErrorKind::SiteUnavailable), "a result that is cut off is no result");
-    // Nothing had been sent of a commit that could have been done: but who can tell?
-    let lost = writer.commit().await.expect_err("the server is gone");
+    assert_eq!(ended, Some(ErrorKind::SiteUnavailable), "a truncated scan must fail");
+    // The commit cannot have succeeded, but the client may be unable to determine that.
+    let lost = writer.commit().await.expect_err("the server has crashed");
     assert!(lost.outcome() == Outcome::Indeterminate || lost.kind() == ErrorKind::SiteUnavailable, "{lost:?}");
     let began = Instant::now();
     for _ in 0..5 {
@@ -147,7 +148,7 @@ pub async fn crash_in_the_middle<S>(
 
     start_again(server).await?;
     back(site, &at).await?;
-    // What was prepared is there, with its locks.
+    // The prepared transaction and its locks have survived.
     let deadline = Instant::now() + Duration::from_secs(10);
     let found = loop {
         match site.in_doubt().await {
@@ -166,22 +167,22 @@ pub async fn crash_in_the_middle<S>(
     Ok(())
 }
 
-/// Takes both connections of a pool of two, whose `pool_timeout` is 100 ms: a third branch is refused.
+/// Takes both connections of a pool of two with a `pool_timeout` of 100 ms, and checks that a third branch is rejected.
 pub async fn exhaust_pool(site: &Arc<dyn Site>, at: &Replica) -> Outcomes<[Arc<dyn Branch>; 2]> {
     let (a, b) = (begin(site, Isolation::ReadCommitted).await?, begin(site, Isolation::ReadCommitted).await?);
     lock(&*a, at, 1).await?;
     lock(&*b, at, 2).await?;
     let began = Instant::now();
-    let refused = reads(site, at).await.expect_err("two connections, both in use");
+    let refused = reads(site, at).await.expect_err("both connections are in use");
     assert_eq!(refused.kind(), ErrorKind::TooManyConnections);
     assert!(refused.message().contains("all 2 connections to site \"site1\""), "{refused}");
     assert!((100..2000).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
-    // What transactions wait for does not wait for them.
+    // Control requests do not wait for the main pool.
     assert!(site.in_doubt().await?.is_empty());
     Ok([a, b])
 }
 
-/// Uses many branches, one after the other, and tells how many of them did not get their lock.
+/// Runs many branches in sequence and ends them in different ways. Returns how many failed to get their lock.
 pub async fn end_in_every_way(site: &Arc<dyn Site>, at: &Replica) -> Outcomes<usize> {
     let mut refused = 0;
     for n in 0..50 {
@@ -197,7 +198,7 @@ pub async fn end_in_every_way(site: &Arc<dyn Site>, at: &Replica) -> Outcomes<us
     Ok(refused)
 }
 
-/// A statement that nobody waits for any more is ended at the site, and its locks go.
+/// Checks that an abandoned statement is cancelled at the site and releases its locks.
 pub async fn statements_given_up(site: &Arc<dyn Site>, waits: impl AsyncFn() -> Outcomes<i64>) -> TestResult {
     let at = made(site, 3).await?;
     let holder = begin(site, Isolation::ReadCommitted).await?;
@@ -213,13 +214,13 @@ pub async fn statements_given_up(site: &Arc<dyn Site>, waits: impl AsyncFn() -> 
     drop(waiting);
     let deadline = Instant::now() + Duration::from_secs(5);
     while waits().await? > 0 {
-        assert!(Instant::now() < deadline, "the statement still waits at the site");
+        assert!(Instant::now() < deadline, "the statement is still waiting at the site");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
 }
 
-/// A commit whose acknowledgement is lost is neither done nor undone, for all that one can know.
+/// Checks that a commit whose acknowledgement is lost has an unknown outcome.
 pub async fn lost_during_commit(
     [commit, prepare]: [&'static str; 2],
     behind_proxy: impl AsyncFn(&'static str) -> Outcomes<(Arc<dyn Site>, Arc<AtomicBool>)>,
@@ -233,10 +234,10 @@ pub async fn lost_during_commit(
         Outcomes::Ok((branch, site))
     };
     let (branch, _) = lost_while(commit).await?;
-    let error = branch.commit().await.expect_err("the answer is lost");
+    let error = branch.commit().await.expect_err("the response is lost");
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::StatementCompletionUnknown, Outcome::Indeterminate));
 
-    // In two phases it is known who has to be asked.
+    // With two-phase commit, the site can be queried for the prepared transaction.
     let (branch, site) = lost_while(prepare).await?;
     let gid = PreparedName::new("atoll_lost:1")?;
     assert_eq!(failure(branch.prepare(&gid).await), Some(ErrorKind::SiteUnavailable));
@@ -253,7 +254,7 @@ pub async fn lost_during_commit(
     Ok(())
 }
 
-/// A table of two columns that is there already.
+/// Returns a replica that adopts an existing table with two columns.
 pub fn adopted(site: SiteId, name: &str, ty: SqlType) -> Replica {
     let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "x", ty, false)];
     let mut table = table("adopted", columns, 1, vec![]);
@@ -261,7 +262,8 @@ pub fn adopted(site: SiteId, name: &str, ty: SqlType) -> Replica {
     replica(&Arc::new(table), 0, site)
 }
 
-/// Of an adopted table, row 2 has a value that Atoll has not: that fails who reads it, and not who reads row 3.
+/// Checks that a value that Atoll cannot represent, in row 2 of an adopted table, fails reads of that row but not of
+/// row 3.
 pub async fn unreadable_value(site: &Arc<dyn Site>, at: &Replica, kind: ErrorKind, case: &str) -> TestResult {
     let branch = begin(site, Isolation::ReadCommitted).await?;
     branch.define(at, None).await?;
@@ -274,22 +276,23 @@ pub async fn unreadable_value(site: &Arc<dyn Site>, at: &Replica, kind: ErrorKin
     Ok(())
 }
 
-/// Why a table is not adopted, if it is not.
+/// Returns the error kind and detail if the table cannot be adopted.
 pub async fn refusal(site: &Arc<dyn Site>, at: &Replica) -> atoll_model::Result<Option<(ErrorKind, String)>> {
     let error = begin(site, Isolation::ReadCommitted).await?.define(at, None).await.err();
     Ok(error.and_then(|e| Some((e.kind(), e.detail_text()?.to_owned()))))
 }
 
-/// A site whose authority's file is not there is down until it is. That says CREATE SITE, but keeps nobody from opening it later.
+/// Checks that a site is down until its root certificate file exists. CREATE SITE reports the missing file, but opening
+/// the site still succeeds.
 pub async fn authority_that_comes_later(engine: SiteEngine, url: &str, authority: &Path, named: &Path) -> TestResult {
     std::fs::remove_file(named)?;
     let file = named.display().to_string();
     let definition = definition(engine, 1, url, &[]);
-    let refused = examine(&definition).expect_err("there is no such file");
+    let refused = examine(&definition).expect_err("the file does not exist");
     assert_eq!(refused.kind(), ErrorKind::InvalidParameterValue);
     assert!(refused.message().contains(&file), "{refused}");
     let site = open_database(&definition, None)?;
-    let error = site.in_doubt().await.expect_err("there is no such file");
+    let error = site.in_doubt().await.expect_err("the file does not exist");
     assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
     assert!(error.message().contains(&file), "{error}");
     std::fs::copy(authority, named)?;
@@ -301,7 +304,7 @@ pub async fn authority_that_comes_later(engine: SiteEngine, url: &str, authority
     Ok(())
 }
 
-/// Two Atolls that use one database do not take each other's tables.
+/// Checks that two Atoll databases that share an external database do not take over each other's tables.
 pub async fn tables_of_another(
     site: &Arc<dyn Site>,
     other: &Arc<dyn Site>,
@@ -317,11 +320,14 @@ pub async fn tables_of_another(
     branch.commit().await?;
     assert_eq!(key_in(&format!("f{}", at.fragment)).await?, 7);
     other.purge(at.fragment).await?;
-    assert!(reads(site, &at).await.is_ok_and(|found| !found), "one row, of another key");
+    assert!(
+        reads(site, &at).await.is_ok_and(|found| !found),
+        "the table should still exist, without a row for this key"
+    );
     Ok(())
 }
 
-/// Connections that break while they are idle are not handed out.
+/// Checks that connections that break while idle are not reused.
 pub async fn broken_connections(site: &Arc<dyn Site>, kill_all: impl AsyncFn() -> Outcomes<i64>) -> TestResult {
     let at = made(site, 3).await?;
     let kill = async || {
@@ -333,7 +339,7 @@ pub async fn broken_connections(site: &Arc<dyn Site>, kill_all: impl AsyncFn() -
         assert!(reads(site, &at).await?);
         kill().await?;
     }
-    // One that breaks in a transaction ends it.
+    // A connection that breaks during a transaction fails it.
     let branch = begin(site, Isolation::ReadCommitted).await?;
     set(&*branch, &at, 1, 5).await?;
     kill().await?;
@@ -344,7 +350,7 @@ pub async fn broken_connections(site: &Arc<dyn Site>, kill_all: impl AsyncFn() -
     Ok(())
 }
 
-/// A certificate that has signed nothing.
+/// A CA certificate that has not signed any other certificate.
 pub const OTHER_AUTHORITY: &str = "-----BEGIN CERTIFICATE-----\n\
 MIIBjzCCATWgAwIBAgIUcUid4le6FB/+/hwVsDwP74SlTzUwCgYIKoZIzj0EAwIw\n\
 HDEaMBgGA1UEAwwRYW5vdGhlciBhdXRob3JpdHkwIBcNMjYxMTIxMTUzNDMxWhgP\n\

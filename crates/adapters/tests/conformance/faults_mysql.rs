@@ -1,4 +1,4 @@
-//! What can go wrong with a MariaDB or MySQL server across a network, and with what its DDL leaves behind.
+//! Tests of network faults at a MariaDB or MySQL server, and of objects that its non-transactional DDL leaves behind.
 
 use crate::cut::{cutting_proxy, ends_at_mariadb};
 use crate::faults::{
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
-/// Connections of Atoll, besides the test's own.
+/// Counts Atoll's connections, excluding the test's own.
 const CONNECTIONS: &str =
     "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID() AND USER = 'app'";
 
@@ -57,7 +57,7 @@ async fn all_scans_hear_of_a_crash() -> TestResult {
     all_hear_of_a_crash(&site, || server.server.crash()).await
 }
 
-/// What a process has prepared, another can end, though the first one still has the connection.
+/// One process can finish a transaction that another has prepared, even while that one still holds the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prepared_by_another_process() -> TestResult {
     let server = Maria::start().await?;
@@ -74,7 +74,7 @@ async fn prepared_by_another_process() -> TestResult {
         assert_eq!(other.finish(name, commit).await?, Finished::Missing);
         assert!(one.in_doubt().await?.is_empty());
         assert_eq!(one.finish(name, commit).await?, Finished::Missing);
-        // Its only connection is to be had again.
+        // The pool's only connection is available again.
         let reader = begin(&one, Isolation::ReadCommitted).await?;
         assert_eq!(reader.get(&at, &key(id)).await?.is_some(), commit);
     }
@@ -91,17 +91,17 @@ async fn exhausted_pool() -> TestResult {
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(reads(&site, &at).await?);
     drop(b);
-    // However branches end, their connections are there again.
+    // Connections return to the pool however their branches end.
     faults::end_in_every_way(&site, &at).await?;
     let deadline = Instant::now() + Duration::from_secs(5);
     while reads(&site, &at).await.is_err() {
-        assert!(Instant::now() < deadline, "no connection comes back");
+        assert!(Instant::now() < deadline, "no connection returned to the pool");
     }
     assert!(server.number("app", CONNECTIONS).await? <= 2 + 2);
     Ok(())
 }
 
-/// One connection is enough for a statement that reads and then writes; what it has seen it does not know then.
+/// One connection suffices for a statement that reads and then writes, but its read snapshot cannot be retained.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pool_of_one() -> TestResult {
     let server = Maria::start().await?;
@@ -109,7 +109,7 @@ async fn a_pool_of_one() -> TestResult {
     let at = made(&site, 3).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     assert_eq!(rows(&*branch, &at, everything(&at)).await?.len(), 3);
-    assert!(lock(&*branch, &at, 1).await?.changed, "it may have");
+    assert!(lock(&*branch, &at, 1).await?.changed, "without the snapshot, the row must be reported as changed");
     branch.begin_statement();
     assert_eq!(rows(&*branch, &at, everything(&at)).await?.len(), 3);
     assert!(!lock(&*branch, &at, 1).await?.changed);
@@ -127,7 +127,8 @@ async fn statements_given_up() -> TestResult {
     faults::statements_given_up(&site, async || server.number("app", waits).await).await
 }
 
-/// Half an answer is never taken for the next one: what nobody waits for any more hinders nobody, or the transaction goes no further.
+/// A partially read response is never mistaken for the next one. After a request is abandoned, later ones either
+/// succeed or fail the transaction.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_given_up() -> TestResult {
     let server = Maria::start().await?;
@@ -157,7 +158,7 @@ async fn answers_given_up() -> TestResult {
     Ok(())
 }
 
-/// Lets a question come so far, and forgets it.
+/// Polls a request at most `polls` times and then drops it.
 async fn give_up<T>(polls: usize, question: impl Future<Output = T>) {
     let mut question = std::pin::pin!(question);
     for _ in 0..polls {
@@ -168,7 +169,7 @@ async fn give_up<T>(polls: usize, question: impl Future<Output = T>) {
     }
 }
 
-/// A site behind a network that loses the answer to a command, once it is armed.
+/// Opens a site behind a proxy that, once armed, drops the response to a command.
 async fn behind_proxy(server: &Maria, command: &'static str) -> Outcomes<(Arc<dyn Site>, Arc<AtomicBool>)> {
     let address = server.server.address();
     let (proxy, armed) = cutting_proxy(address, command, ends_at_mariadb).await?;
@@ -181,7 +182,7 @@ async fn lost_during_commit() -> TestResult {
     faults::lost_during_commit(["XA COMMIT", "XA PREPARE"], async |command| behind_proxy(&server, command).await).await
 }
 
-/// What a commit has made stays, also if nobody heard of the commit.
+/// An index created by a commit is kept even if the commit's response was lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn definitions_and_lost_commits() -> TestResult {
     let server = Maria::start().await?;
@@ -194,18 +195,18 @@ async fn definitions_and_lost_commits() -> TestResult {
     branch.define(&unique, Some(&at.table)).await?;
     branch.build_index(&unique, IndexId(2)).await?;
     armed.store(true, Ordering::Relaxed);
-    let error = branch.commit().await.expect_err("the answer is lost");
+    let error = branch.commit().await.expect_err("the response is lost");
     assert_eq!(error.outcome(), Outcome::Indeterminate);
     drop(branch);
     tokio::time::sleep(Duration::from_secs(3)).await;
     let direct = mysql(1, &server.url("app"), &[])?;
     let other = begin(&direct, Isolation::ReadCommitted).await?;
-    let twice = other.apply(&unique, vec![insert(7, "7@x", 100)]).await.expect_err("the index holds");
+    let twice = other.apply(&unique, vec![insert(7, "7@x", 100)]).await.expect_err("the unique index is enforced");
     assert_eq!((twice.kind(), twice.constraint_name()), (ErrorKind::UniqueViolation, Some("accounts_balance_key")));
     Ok(())
 }
 
-/// Only what is committed of a definition has a say: an index that an undone change has left is found out and dropped.
+/// Only committed definitions are enforced. An index left by a rolled-back change is detected and dropped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_undone_definitions_leave() -> TestResult {
     let server = Maria::start().await?;
@@ -219,7 +220,7 @@ async fn what_undone_definitions_leave() -> TestResult {
         async move {
             let deadline = Instant::now() + Duration::from_secs(5);
             while server.number("app", indexes).await? != wanted {
-                assert!(Instant::now() < deadline, "an index that does not count stays");
+                assert!(Instant::now() < deadline, "the leftover index was not dropped");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             TestResult::Ok(())
@@ -229,7 +230,7 @@ async fn what_undone_definitions_leave() -> TestResult {
     changed.indexes.push(index(2, "accounts_balance_key", &[3], true));
     let unique = Replica { table: Arc::new(changed), ..at.clone() };
 
-    // Rolled back: it goes with the transaction.
+    // After a rollback, the index is dropped when the transaction ends.
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     branch.define(&unique, Some(&at.table)).await?;
     branch.build_index(&unique, IndexId(2)).await?;
@@ -237,7 +238,7 @@ async fn what_undone_definitions_leave() -> TestResult {
     branch.rollback();
     until(2).await?;
 
-    // Of a process that has died: it goes when it is in the way.
+    // An index left by a crashed process is dropped when it rejects a write.
     server.run("app", &format!("CREATE UNIQUE INDEX i2_dead ON {relation} (c3)")).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     let refused = branch.apply(&at, vec![insert(7, "7@x", 100)]).await;
@@ -248,7 +249,7 @@ async fn what_undone_definitions_leave() -> TestResult {
     branch.apply(&at, vec![insert(7, "7@x", 100)]).await?;
     branch.commit().await?;
 
-    // A table and a column of which nothing came: the next definition takes their place.
+    // A leftover table and column are replaced by the next definition.
     let next = accounts();
     let next = replica(&next, 0, site.id());
     server.run("app", &format!("CREATE TABLE f{} (c1 INT PRIMARY KEY, c9 INT)", next.fragment)).await?;
@@ -261,7 +262,7 @@ async fn what_undone_definitions_leave() -> TestResult {
     Ok(())
 }
 
-/// A definition cannot change in a transaction that has used the table: the server would wait for itself.
+/// A transaction cannot alter a table that it has used, because the DDL would wait for its own metadata lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn definitions_of_tables_in_use() -> TestResult {
     let server = Maria::start().await?;
@@ -271,11 +272,11 @@ async fn definitions_of_tables_in_use() -> TestResult {
     changed.indexes.push(index(2, "accounts_balance", &[3], false));
     let indexed = Replica { table: Arc::new(changed), ..at.clone() };
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    // What was only read is given up.
+    // The read transaction is abandoned, so reading alone does not block DDL.
     assert_eq!(rows(&*branch, &at, everything(&at)).await?.len(), 1);
     branch.define(&indexed, Some(&at.table)).await?;
     branch.apply(&at, vec![insert(7, "7@x", 100)]).await?;
-    let refused = branch.build_index(&indexed, IndexId(2)).await.expect_err("it is in use");
+    let refused = branch.build_index(&indexed, IndexId(2)).await.expect_err("the table is in use");
     assert_eq!(refused.kind(), ErrorKind::NotSupported);
     assert!(refused.hint_text().is_some(), "{refused:?}");
     Ok(())
@@ -301,7 +302,7 @@ async fn values_that_do_not_fit() -> TestResult {
         server.run("app", &fill).await?;
         faults::unreadable_value(&site, &adopted(site.id(), &name, ty), kind, &format!("{declared} {value}")).await?;
     }
-    // The other way: what the site cannot hold is refused, not cut.
+    // In the other direction, a value that the site cannot store is rejected, not truncated.
     let columns =
         vec![crate::world::column(1, "id", SqlType::Int4, true), crate::world::column(2, "x", SqlType::Text, false)];
     let large = replica(&Arc::new(crate::world::table("large", columns, 1, vec![])), 0, site.id());
@@ -361,7 +362,7 @@ async fn adopted_tables() -> TestResult {
     let reader = begin(&site, Isolation::ReadCommitted).await?;
     assert_eq!(count(&*reader, &at, everything(&at)).await?, 4);
     reader.rollback();
-    // It is the site's, and stays.
+    // Purging does not drop an adopted table.
     site.purge(at.fragment).await?;
     assert_eq!(server.number("app", "SELECT COUNT(*) FROM shop.`Orders`").await?, 4);
 
@@ -382,7 +383,7 @@ async fn adopted_tables() -> TestResult {
         (adopted(site.id(), "shop.Orders", SqlType::Int8), "Its column \"x\" is of type text instead of bigint."),
         (adopted(site.id(), "bare", SqlType::Text), "Its column \"x\" is of type text (latin1) instead of text."),
         (adopted(site.id(), "plain", SqlType::Int4), "It has no unique index on (id)."),
-        (adopted(site.id(), "more", SqlType::Int4), "It has a column \"y\" more."),
+        (adopted(site.id(), "more", SqlType::Int4), "It has an extra column \"y\"."),
         (
             adopted(site.id(), "big", SqlType::Int4),
             &format!("Its column \"id\" is of type {unsigned} instead of integer."),
@@ -393,16 +394,18 @@ async fn adopted_tables() -> TestResult {
         ),
         (
             adopted(site.id(), "stamped", SqlType::TimestampTz(None)),
-            "Its column \"x\" is changed by the server itself.",
+            "Its column \"x\" is generated or updated by the server.",
         ),
         (
             by_text("folded"),
-            &format!("Its column \"id\" is part of a key or an index and compared by {usual} instead of {collation}."),
+            &format!(
+                "Its column \"id\" is part of a key or an index and has collation {usual} instead of {collation}."
+            ),
         ),
     ] {
         assert_eq!(faults::refusal(&site, &at).await?, Some((ErrorKind::DatatypeMismatch, says.to_owned())));
     }
-    // A column without digits of a second is one of whole seconds.
+    // A column without fractional seconds matches a type with precision 0.
     assert_eq!(faults::refusal(&site, &adopted(site.id(), "whole", SqlType::Timestamp(Some(0)))).await?, None);
     assert_eq!(faults::refusal(&site, &adopted(site.id(), "whole", SqlType::TimestampTz(Some(0)))).await?, None);
     Ok(())
@@ -434,12 +437,12 @@ async fn encryption() -> TestResult {
         let outcome = site.in_doubt().await;
         assert_eq!(outcome.is_ok(), passes, "{mode}: {outcome:?}");
     }
-    // A certificate of another authority.
+    // Verification against a different authority fails.
     let other = tempfile::NamedTempFile::new()?;
     std::fs::write(other.path(), OTHER_AUTHORITY)?;
     let url =
         format!("{}?sslmode=verify-full&sslrootcert={}", url.replace("127.0.0.1", "localhost"), other.path().display());
-    let error = mysql(1, &url, &[])?.in_doubt().await.expect_err("not its authority");
+    let error = mysql(1, &url, &[])?.in_doubt().await.expect_err("the certificate has a different issuer");
     assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
     assert!(error.message().contains("certificate"), "{error}");
     authority_that_comes_later(SiteEngine::Mysql, &url, &certificate, other.path()).await
@@ -463,7 +466,7 @@ async fn broken_connections() -> TestResult {
         let ids = "SELECT COALESCE(MAX(ID), 0) FROM information_schema.PROCESSLIST \
                    WHERE ID <> CONNECTION_ID() AND USER = 'app' AND COMMAND <> 'Killed'";
         while let id @ 1.. = server.number("app", ids).await? {
-            // It may end by itself before that.
+            // The connection may already have ended.
             let _ = server.run("app", &format!("KILL {id}")).await;
             killed += 1;
         }

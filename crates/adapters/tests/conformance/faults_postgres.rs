@@ -1,4 +1,4 @@
-//! What can go wrong with a PostgreSQL server across a network.
+//! Tests of network faults at a PostgreSQL server.
 
 use crate::cut::{cutting_proxy, ends_at_postgresql};
 use crate::faults::{self, OTHER_AUTHORITY, adopted, all_hear_of_a_crash, authority_that_comes_later, made, reads};
@@ -56,7 +56,7 @@ async fn exhausted_pool() -> TestResult {
     a.rollback();
     assert!(reads(&site, &at).await?);
     drop(b);
-    // However branches end, their connections are there again.
+    // Connections return to the pool however their branches end.
     assert_eq!(faults::end_in_every_way(&site, &at).await?, 0);
     assert!(reads(&site, &at).await?);
     let sql = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'atoll'";
@@ -72,7 +72,8 @@ async fn statements_given_up() -> TestResult {
     faults::statements_given_up(&site, async || server.number("postgres", waits).await).await
 }
 
-/// If it hit the `BEGIN`, the statement behind that would be committed. A cancellation has a connection of its own.
+/// If a cancellation hit the `BEGIN`, the following statement would autocommit. A cancellation is detected by the new
+/// connection that it opens.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_cancellation_overtakes_a_begin() -> TestResult {
     let server = Server::start().await?;
@@ -89,7 +90,7 @@ async fn no_cancellation_overtakes_a_begin() -> TestResult {
     way.silence(false);
     let began = Instant::now();
     while way.connections() == before {
-        assert!(began.elapsed() < Duration::from_secs(20), "the statement is not cancelled");
+        assert!(began.elapsed() < Duration::from_secs(20), "the statement was not cancelled");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())
@@ -112,10 +113,11 @@ async fn prepared_transactions_disabled() -> TestResult {
     let at = made(&site, 1).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     branch.apply(&at, vec![insert(7, "7@x", 1)]).await?;
-    let error = branch.prepare(&PreparedName::new("atoll_no:1")?).await.expect_err("it is disabled");
-    assert!(error.message().contains("site \"site1\" takes no prepared transactions"), "{error}");
+    let error =
+        branch.prepare(&PreparedName::new("atoll_no:1")?).await.expect_err("prepared transactions are disabled");
+    assert!(error.message().contains("prepared transactions are disabled at site \"site1\""), "{error}");
     assert!(error.hint_text().is_some_and(|hint| hint.contains("max_prepared_transactions")), "{error:?}");
-    // Transactions of this site alone go on.
+    // Transactions that use only this site still work.
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     branch.apply(&at, vec![insert(8, "8@x", 1)]).await?;
     branch.commit().await?;
@@ -124,7 +126,7 @@ async fn prepared_transactions_disabled() -> TestResult {
     Ok(())
 }
 
-/// Questions for statistics wait for tables that a prepared transaction has locked; its end does not wait for them.
+/// Statistics queries block on tables that a prepared transaction has locked, but must not prevent finishing it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prepared_locks_and_statistics() -> TestResult {
     let server = Server::start().await?;
@@ -171,7 +173,7 @@ async fn values_that_do_not_fit() -> TestResult {
         let at = adopted(site.id(), &format!("public.{name}"), ty);
         faults::unreadable_value(&site, &at, kind, &format!("{declared} {value}")).await?;
     }
-    // The other way: text that is longer than the site allows, because somebody has changed the table there.
+    // In the other direction, text can be too long for a column that was altered directly at the site.
     let at = made(&site, 0).await?;
     let alter = format!("ALTER TABLE atoll.f{} ALTER COLUMN email TYPE varchar(3)", at.fragment);
     server.run("postgres", &alter).await?;
@@ -196,7 +198,7 @@ async fn adopted_tables() -> TestResult {
     let reader = begin(&site, Isolation::ReadCommitted).await?;
     assert_eq!(count(&*reader, &at, everything(&at)).await?, 4);
     reader.rollback();
-    // It is the site's, and stays.
+    // Purging does not drop an adopted table.
     site.purge(at.fragment).await?;
     assert_eq!(server.number("postgres", "SELECT count(*) FROM shop.\"Orders\"").await?, 4);
 
@@ -210,7 +212,7 @@ async fn adopted_tables() -> TestResult {
         ("shop.nothing", SqlType::Text, "There is no such table."),
         ("shop.Orders", SqlType::Int8, "Its column \"x\" is of type text instead of bigint."),
         ("public.bare", SqlType::Text, "It has no unique index on (id)."),
-        ("public.more", SqlType::Text, "It has a column \"y\" more."),
+        ("public.more", SqlType::Text, "It has an extra column \"y\"."),
     ] {
         let want = Some((ErrorKind::DatatypeMismatch, says.to_owned()));
         assert_eq!(faults::refusal(&site, &adopted(site.id(), name, ty)).await?, want);
@@ -241,14 +243,14 @@ async fn encryption() -> TestResult {
                    WHERE ssl AND application_name = 'encrypted'";
         assert_eq!(server.number("postgres", sql).await?, encrypted, "{mode}");
         drop(site);
-        // The server takes a moment to see that a connection is closed.
+        // The server takes a moment to notice a closed connection.
         let deadline = Instant::now() + Duration::from_secs(5);
         while server.number("postgres", sql).await? > 0 {
-            assert!(Instant::now() < deadline, "a dropped site's connections stay");
+            assert!(Instant::now() < deadline, "the connections of a dropped site are still open");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
-    // A certificate of another authority.
+    // Verification against a different authority fails.
     let other = tempfile::NamedTempFile::new()?;
     std::fs::write(other.path(), OTHER_AUTHORITY)?;
     let url = format!(
@@ -256,7 +258,7 @@ async fn encryption() -> TestResult {
         server.url("postgres").replace("127.0.0.1", "localhost"),
         other.path().display()
     );
-    let error = reads(&postgres(1, &url, &[])?, &at).await.expect_err("not its authority");
+    let error = reads(&postgres(1, &url, &[])?, &at).await.expect_err("the certificate has a different issuer");
     assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
     assert!(error.message().contains("certificate"), "{error}");
     authority_that_comes_later(SiteEngine::Postgres, &url, &certificate, other.path()).await

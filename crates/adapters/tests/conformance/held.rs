@@ -1,4 +1,5 @@
-//! Inserts at PostgreSQL sites that go with the next statement. Nothing but the time that they take is to show it.
+//! Tests of deferred inserts at PostgreSQL sites, which are sent with the next statement. Deferral must affect only
+//! timing.
 
 use crate::server::Server;
 use crate::world::{TestResult, begin, column, everything, failure, postgres, replica, rows, table};
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_postgres::NoTls;
 
-/// `log (hidden bigint primary key, message text)`, whose keys nobody but Atoll gives.
+/// Creates `log (hidden bigint primary key, message text)`, whose keys only Atoll generates.
 async fn log(site: &Arc<dyn Site>) -> Result<Replica> {
     let mut columns = vec![column(1, "atoll_row_id", SqlType::Int8, true), column(2, "message", SqlType::Text, false)];
     columns[0].hidden = true;
@@ -30,7 +31,7 @@ async fn write(branch: &dyn Branch, at: &Replica, id: i64, message: &str) -> Res
     branch.apply(at, vec![RowChange::Insert(line(id, message))]).await
 }
 
-/// A site with one connection, on which the insert is prepared: it has written line 0.
+/// Opens a site with one connection, and inserts line 0 so that the insert statement is prepared on it.
 async fn one_connection(server: &Server) -> Result<(Arc<dyn Site>, Replica)> {
     let site = postgres(1, &server.url("postgres"), &[("pool_size", "1")])?;
     let at = log(&site).await?;
@@ -50,7 +51,7 @@ async fn they_arrive_in_order() -> TestResult {
     write(&*branch, &at, 2, "undone").await?;
     let inner = branch.savepoint();
     branch.rollback_to(inner);
-    assert_eq!(rows(&*branch, &at, everything(&at)).await?.len(), 3, "what was written is read");
+    assert_eq!(rows(&*branch, &at, everything(&at)).await?.len(), 3, "a scan must see the deferred insert");
     write(&*branch, &at, 3, "undone").await?;
     branch.rollback_to(outer);
     write(&*branch, &at, 4, "kept").await?;
@@ -66,7 +67,7 @@ async fn they_arrive_in_order() -> TestResult {
     reader.rollback();
 
     let count = format!("SELECT count(*) FROM atoll.f{}", at.fragment);
-    // Undone with its transaction, and the connection is of use again at once.
+    // The insert is rolled back with its transaction, and the connection is immediately reusable.
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     write(&*branch, &at, 9, "undone").await?;
     drop(branch);
@@ -81,7 +82,7 @@ async fn they_arrive_in_order() -> TestResult {
     Ok(())
 }
 
-/// What the server refuses nevertheless fails the transaction, and says why.
+/// If the server rejects a deferred insert after all, the transaction fails with that error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failures_are_told() -> TestResult {
     let server = Server::start().await?;
@@ -100,7 +101,7 @@ async fn failures_are_told() -> TestResult {
             _ => {
                 let mark = branch.savepoint();
                 let told = write(&*branch, &at, 2, "brief").await;
-                // It had failed before the savepoint, so there is nothing to return to.
+                // The insert failed before the savepoint was set, so rolling back to it does not clear the error.
                 branch.rollback_to(mark);
                 told
             }
@@ -113,7 +114,7 @@ async fn failures_are_told() -> TestResult {
     Ok(())
 }
 
-/// The server is not asked before the transaction goes on; whoever then gives up waiting undoes it.
+/// A deferred insert returns without contacting the server. Abandoning the commit that sends it rolls it back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_waits_for_them() -> TestResult {
     let server = Server::start().await?;
@@ -127,7 +128,7 @@ async fn nobody_waits_for_them() -> TestResult {
     let committed = tokio::time::timeout(Duration::from_millis(300), branch.commit()).await;
     assert!(committed.is_err(), "the table is locked: {committed:?}");
     drop(branch);
-    // Until what waits for the table is cancelled.
+    // Wait until the blocked statement has been cancelled.
     while server.number("postgres", "SELECT count(*) FROM pg_locks WHERE NOT granted").await? > 0 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -1,4 +1,4 @@
-//! Locks of rows and of values.
+//! Checks of row locks and value locks.
 
 use crate::world::{
     LOCK_TIMEOUT, TestResult, World, account, begin, everything, failure, fragmented, insert, key, lock, replica, rows,
@@ -29,14 +29,14 @@ pub async fn exclusive_and_shared(world: &World) -> TestResult {
             assert_eq!(failure(outcome), want, "{held:?} {wanted:?} {wait:?}");
             other.rollback();
         }
-        // Readers do not wait.
+        // Locks do not block readers.
         assert!(world.begin(Isolation::ReadCommitted).await?.get(&at, &key(1)).await?.is_some());
     }
     let other = world.begin(Isolation::ReadCommitted).await?;
     let refused = other.lock(&at, &one, LockMode::Shared, LockWait::NoWait).await.map_err(|e| e.message().to_owned());
     assert_eq!(refused.err().as_deref(), Some("could not obtain lock on row in relation \"accounts\""));
 
-    // Copies at sites of one participant share their locks.
+    // Replicas at sites of the same participant share their locks.
     let [here, there] = &world.sites;
     if here.participant() == there.participant() {
         let copy = replica(&at.table, 0, there.id());
@@ -49,10 +49,10 @@ pub async fn exclusive_and_shared(world: &World) -> TestResult {
     Ok(())
 }
 
-/// In `ReadCommitted`, a row that has changed since the statement read it is told apart.
+/// Checks that under `ReadCommitted`, locking reports a row that has changed since the statement read it.
 pub async fn changed_rows(world: &World) -> TestResult {
     let at = world.accounts(4).await?;
-    // As the first thing that a transaction does with the site, and after it has written there.
+    // Test both as the transaction's first use of the site and after it has written there.
     for written in [false, true] {
         let balance = 50 + i64::from(written);
         let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -69,7 +69,7 @@ pub async fn changed_rows(world: &World) -> TestResult {
         assert_eq!(locked[0].row, Some(account(1, "1@x", balance)));
         assert_eq!(locked.iter().map(|l| l.changed).collect::<Vec<_>>(), [true, false], "seen: {seen:?}");
 
-        // What it has changed itself has not changed under it.
+        // The branch's own writes do not count as concurrent changes.
         branch.begin_statement();
         set(&*branch, &at, 2, 1).await?;
         let mark = branch.savepoint();
@@ -83,7 +83,8 @@ pub async fn changed_rows(world: &World) -> TestResult {
         branch.rollback();
     }
 
-    // By somebody who was under way before the statement, and has changed it after a savepoint. In the next statement that is nothing new, whoever else is under way.
+    // The writer started before the statement and changed the row after a savepoint. The next statement must see the
+    // row as unchanged, even while an older transaction is still running.
     let (earlier, other) = (world.begin(Isolation::ReadCommitted).await?, world.begin(Isolation::ReadCommitted).await?);
     set(&*earlier, &at, 1, 7).await?;
     set(&*other, &at, 2, 7).await?;
@@ -99,7 +100,7 @@ pub async fn changed_rows(world: &World) -> TestResult {
     branch.rollback();
     earlier.rollback();
 
-    // Gone meanwhile.
+    // The row is deleted after it was read.
     let branch = world.begin(Isolation::ReadCommitted).await?;
     rows(&*branch, &at, everything(&at)).await?;
     let other = world.begin(Isolation::ReadCommitted).await?;
@@ -108,7 +109,7 @@ pub async fn changed_rows(world: &World) -> TestResult {
     other.commit().await?;
     let gone = lock(&*branch, &at, 4).await?;
     assert!(gone.locked && gone.changed && gone.row.is_none(), "{gone:?}");
-    // In the next statement that is nothing new.
+    // The next statement does not report it as changed.
     branch.begin_statement();
     assert!(!lock(&*branch, &at, 4).await?.changed);
     Ok(())
@@ -128,13 +129,14 @@ pub async fn skipped_rows(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Who does not wait for locks meets none of a transaction that has ended, though nobody has waited for its end at the site.
+/// Checks that `NOWAIT` and `SKIP LOCKED` never see the locks of a finished transaction, although its rollback at the
+/// site is not awaited.
 pub async fn locks_end_with_their_transaction(world: &World) -> TestResult {
     let at = world.accounts(2).await?;
     for round in 0..120 {
         let (holder, next) =
             (world.begin(Isolation::ReadCommitted).await?, world.begin(Isolation::ReadCommitted).await?);
-        // So that it has a connection of its own, and nothing else to do first.
+        // Give this branch its own connection first, so that its next request is sent immediately.
         lock(&*next, &at, 2).await?;
         lock(&*holder, &at, 1).await?;
         match round % 3 {
@@ -160,7 +162,7 @@ pub async fn missing_rows(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Answers come in the order of the keys, whatever that is.
+/// Checks that results are returned in the order of the requested keys.
 pub async fn many_keys(world: &World) -> TestResult {
     let at = world.accounts(3000).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -183,10 +185,10 @@ pub async fn unique_values(world: &World) -> TestResult {
         assert_eq!(branch.find_unique(&at, None, &key(2), LockMode::Exclusive).await?, Some(account(2, "2@x", 100)));
         assert_eq!(branch.find_unique(&at, EMAIL, &[text("none")], LockMode::Exclusive).await?, None);
         assert_eq!(branch.find_unique(&at, EMAIL, &[atoll_model::Value::Null], LockMode::Exclusive).await?, None);
-        // Its own.
+        // The lookup finds the branch's own insert.
         branch.apply(&at, vec![insert(4, "4@x", 1)]).await?;
         assert_eq!(branch.find_unique(&at, EMAIL, &[text("4@x")], LockMode::Shared).await?, Some(account(4, "4@x", 1)));
-        // What it has taken away is gone for it, though others still see it.
+        // The lookup does not find a row that the branch has deleted, although other transactions still see it.
         branch.lock(&at, &[key(3)], LockMode::Exclusive, LockWait::Wait).await?;
         branch.apply(&at, vec![RowChange::Delete(account(3, "3@x", 100))]).await?;
         assert_eq!(branch.find_unique(&at, EMAIL, &[text("3@x")], LockMode::Shared).await?, None);
@@ -199,7 +201,7 @@ async fn bring(branch: &dyn Branch, at: &Replica, id: i32, email: &str) -> atoll
     branch.apply(at, vec![insert(id, email, 1)]).await
 }
 
-/// "There is none" stays true until the branch ends.
+/// Checks that a value that was not found stays absent until the branch ends.
 pub async fn values_without_rows(world: &World) -> TestResult {
     let at = world.accounts(1).await?;
     let holder = world.begin(Isolation::ReadCommitted).await?;
@@ -217,7 +219,7 @@ pub async fn values_without_rows(world: &World) -> TestResult {
     let other = world.begin(Isolation::ReadCommitted).await?;
     bring(&*other, &at, 9, "another").await?;
     other.commit().await?;
-    // Who waits sees what the other has brought.
+    // A waiting lookup sees the row that the lock holder inserted.
     bring(&*holder, &at, 7, "new").await?;
     let patient =
         world.here().begin(BranchOptions { lock_timeout: Duration::from_secs(10), ..BranchOptions::default() }).await?;
@@ -233,7 +235,7 @@ pub async fn values_without_rows(world: &World) -> TestResult {
     Ok(())
 }
 
-/// A value that is unique over fragments is locked for all of them.
+/// Checks that a value that is unique across fragments is locked in all of them.
 pub async fn values_over_fragments(world: &World) -> TestResult {
     let table = fragmented();
     let first = world.create(&table).await?;
@@ -250,7 +252,7 @@ pub async fn values_over_fragments(world: &World) -> TestResult {
     assert_eq!(other.find_unique(&first, EMAIL, &value, LockMode::Exclusive).await?, Some(account(1, "both", 1)));
     other.rollback();
 
-    // Also when there are very many of them, and when a row is given the value.
+    // The same holds for bulk inserts, and for a value set by an update.
     let holder = world.begin(Isolation::ReadCommitted).await?;
     holder.apply(&first, (10..1000).map(|i| insert(i, &format!("{i}"), 1)).collect()).await?;
     let other = world.begin(Isolation::ReadCommitted).await?;
@@ -265,7 +267,7 @@ pub async fn values_over_fragments(world: &World) -> TestResult {
     Ok(())
 }
 
-/// A unique value that was committed after the snapshot is not overlooked.
+/// Checks that a lookup does not miss a unique value that was committed after the snapshot.
 pub async fn stricter_levels_see_new_values(world: &World) -> TestResult {
     let table = fragmented();
     let first = world.create(&table).await?;

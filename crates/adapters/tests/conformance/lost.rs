@@ -1,4 +1,4 @@
-//! Nodes' runs that are over, at a database that all nodes of a cluster reach by themselves.
+//! Tests of fencing ended node incarnations at an external database that all nodes access directly.
 
 use crate::faults::made;
 use crate::maria::Maria;
@@ -9,7 +9,7 @@ use atoll_model::{ClusterId, Error, Result, SiteEngine};
 use atoll_ports::site::{Isolation, Lost, Site};
 use std::sync::Arc;
 
-/// What a lost run has not committed, it cannot commit any more; others notice nothing.
+/// Checks that a fenced incarnation cannot commit its open transactions, and that others are unaffected.
 async fn commit_nothing_more(open: impl Fn(u64, u32) -> Result<Arc<dyn Site>>) -> TestResult {
     let (lost, present, next, stranger) = (open(1, 1)?, open(1, 2)?, open(1, 12)?, open(2, 1)?);
     let at = made(&lost, 1).await?;
@@ -21,7 +21,7 @@ async fn commit_nothing_more(open: impl Fn(u64, u32) -> Result<Arc<dyn Site>>) -
     let too_late = writing(&lost, 10).await?;
     let (other, foreign) = (writing(&next, 11).await?, writing(&stranger, 12).await?);
     present.refuse(Lost::Run(1)).await?;
-    // Its locks are free at once.
+    // Its locks are released immediately.
     writing(&present, 10).await?.commit().await?;
     assert!(too_late.commit().await.is_err());
     other.commit().await?;

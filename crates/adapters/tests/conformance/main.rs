@@ -1,5 +1,5 @@
-//! The conformance suite of the port [`Site`](atoll_ports::site::Site): what its contract promises, asked of every engine; and the faults
-//! that only a site across a network has.
+//! The conformance suite of the [`Site`](atoll_ports::site::Site) trait. It checks the contract on every engine, and
+//! the handling of network faults on those that are remote.
 
 mod answers;
 mod cut;
@@ -30,40 +30,40 @@ mod writes;
 
 use world::{TestResult, World};
 
-/// Runs each check on each engine. One world serves all checks of a group: they use tables of their own.
+/// Runs each check on each engine. The checks of a group share one fixture and use separate tables.
 macro_rules! suite {
     ($($group:ident: $($check:ident),*;)*) => {$(
         mod $group {
-            use super::{TestResult, World};
+            use super::{TestResult, Fixture};
 
-            async fn all(world: World) -> TestResult {
+            async fn all(world: Fixture) -> TestResult {
                 $(crate::$group::$check(&world).await.map_err(|e| format!("{}: {e:?}", stringify!($check)))?;)*
                 Ok(())
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn embedded() -> TestResult {
-                all(World::embedded().await?).await
+                all(Fixture::embedded().await?).await
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn remote() -> TestResult {
-                all(World::remote(crate::remote::in_memory).await?).await
+                all(Fixture::remote(crate::remote::in_memory).await?).await
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn remote_over_grpc() -> TestResult {
-                all(World::remote(crate::remote::over_grpc).await?).await
+                all(Fixture::remote(crate::remote::over_grpc).await?).await
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn postgres() -> TestResult {
-                all(World::postgres().await?).await
+                all(Fixture::postgres().await?).await
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn mysql() -> TestResult {
-                all(World::mysql().await?).await
+                all(Fixture::mysql().await?).await
             }
         }
     )*};

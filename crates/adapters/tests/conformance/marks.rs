@@ -1,4 +1,5 @@
-//! A node's connections are found by the mark in their application's name, whatever that is and however the server writes it.
+//! Tests that a node's connections are found by the marker in `application_name`, however the server escapes or
+//! truncates that name.
 
 use crate::faults::made;
 use crate::server::Server;
@@ -26,7 +27,7 @@ async fn of_applications_with_any_name() -> TestResult {
         let other = begin(&present, Isolation::ReadCommitted).await?;
         other.apply(&at, vec![insert(11, "11", 1)]).await?;
         present.refuse(Lost::Run(1)).await?;
-        assert!(too_late.commit().await.is_err(), "{name}: a lost node has committed");
+        assert!(too_late.commit().await.is_err(), "{name}: a fenced node committed");
         other.commit().await?;
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! Which servers and tables can serve a replica group: what is wrong is said, and the statements of the hint mend it.
+//! Tests of the requirements for replica group members: each problem is reported, and the statements in the hint fix
+//! it.
 
 use crate::faults::{Outcomes, adopted, made};
 use crate::maria::Maria;
@@ -10,23 +11,23 @@ use atoll_model::{ErrorKind, Result, SqlType};
 use atoll_ports::site::{BranchOptions, Isolation};
 use std::time::{Duration, Instant};
 
-/// Makes sure that it is a refusal for exactly these reasons, and gives the statements of its hint.
+/// Asserts that the check failed for exactly these reasons, and returns the statements from its hint.
 #[track_caller]
 fn refused(outcome: Result<()>, reasons: &[&str]) -> String {
     let error = outcome.expect_err(reasons[0]);
     assert_eq!(error.kind(), ErrorKind::NotInPrerequisiteState, "{error:?}");
-    let (refusal, told) = error.message().split_once(": ").expect("it has reasons");
+    let (refusal, told) = error.message().split_once(": ").expect("the message lists reasons");
     assert!(refusal.contains("site \"site1\""), "{error}");
     assert_eq!(told, reasons.join("; "));
     let statements = error.hint_text().and_then(|hint| hint.lines().next()?.strip_prefix("Run at that server: "));
     statements.expect("the hint has statements").to_owned()
 }
 
-/// Waits for what a server does in the background.
+/// Waits until a background change on the server has taken effect.
 async fn soon(done: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !done().await {
-        assert!(Instant::now() < deadline, "it does not happen");
+        assert!(Instant::now() < deadline, "timed out waiting for the condition");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -46,7 +47,7 @@ async fn postgres_servers() -> TestResult {
     server.start_again().await?;
     soon(async || site.check_member().await.is_ok()).await;
 
-    // Of another database, it does not matter.
+    // A subscription in another database is irrelevant.
     let subscribe = format!(
         "CREATE SUBSCRIPTION \"a feed\" CONNECTION '{}' PUBLICATION p WITH (connect = false); \
          ALTER SUBSCRIPTION \"a feed\" ENABLE",
@@ -79,7 +80,7 @@ async fn postgres_standby() -> TestResult {
     Ok(())
 }
 
-/// Commits wait for the disk whatever the server's default is, or becomes; a default that waits for more is kept.
+/// Commits are flushed regardless of the server's default, even if it changes later. A stricter default is kept.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgres_commits_are_flushed() -> TestResult {
     let server = Server::start().await?;
@@ -143,7 +144,7 @@ async fn postgres_tables() -> TestResult {
     Ok(check("public.whole").await?)
 }
 
-/// How a user gets there who has these privileges and no others.
+/// Creates a user with exactly these privileges and returns its URL.
 async fn user(server: &Maria, name: &str, privileges: &str) -> Outcomes<String> {
     let sql = format!("CREATE USER {name}@'%' IDENTIFIED BY 's3cret'; GRANT {privileges} TO {name}@'%'");
     server.run("app", &sql).await?;
@@ -195,7 +196,7 @@ async fn mysql_replicas() -> TestResult {
     let site = mysql(1, &replica.url("app"), &[])?;
     let plain = mysql(1, &user(&replica, "plain", "ALL ON app.*").await?, &[])?;
     if is_mysql {
-        let reasons = ["its user may not see whether it replicates from another server"];
+        let reasons = ["the site's user is not permitted to check whether it replicates from another server"];
         replica.run("app", &refused(plain.check_member().await, &reasons)).await?;
     }
     plain.check_member().await?;
@@ -220,7 +221,7 @@ async fn mysql_replicas() -> TestResult {
                 "START ALL REPLICAS",
             ),
         };
-        // It would start with the server.
+        // Stopped replication counts too, because it would start with the server.
         replica.run("app", &follow).await?;
         refused(site.check_member().await, &[&source]);
 
@@ -230,9 +231,9 @@ async fn mysql_replicas() -> TestResult {
         let seen = if is_mysql { &source } else { "it replicates from another server" };
         let blindly = refused(plain.check_member().await, &[seen]);
         let mend = refused(site.check_member().await, &[&source]);
-        // To have replicas does no harm.
+        // A server that has replicas is accepted.
         mysql(1, &primary.url("app"), &[])?.check_member().await?;
-        // Without the privilege, MariaDB does not tell what its connections are called.
+        // Without the privilege, MariaDB does not reveal the names of its replication connections.
         replica.run("app", if name.is_empty() { &mend } else { &blindly }).await?;
         if !is_mysql && !name.is_empty() {
             replica.run("app", &refused(plain.check_member().await, &[&source])).await?;
@@ -265,7 +266,7 @@ async fn mysql_tables() -> TestResult {
     refused(check(&owner, "It's").await, &reasons[..2]);
     let writer = user(&server, "writer", "SELECT, INSERT, UPDATE, DELETE ON app.*").await?;
     if server.server.is_mysql() {
-        let unseen = ["its user may not see whether it has triggers"];
+        let unseen = ["the site's user is not permitted to check whether it has triggers"];
         server.run("app", &refused(check(&writer, "it's").await, &unseen)).await?;
         check(&writer, "it's").await?;
     } else {

@@ -1,4 +1,4 @@
-//! What transactions at PostgreSQL sites do in order to ask less. Nothing but the time that they take is to show it.
+//! Tests of the caches that save round trips at PostgreSQL sites. They must affect only timing.
 
 use crate::server::Server;
 use crate::world::{TestResult, account, accounts, begin, column, key, postgres, replica, table};
@@ -7,7 +7,7 @@ use atoll_ports::query::{Arithmetic, SiteExpr};
 use atoll_ports::site::{Isolation, RowChange};
 use std::sync::Arc;
 
-/// A row that was just changed is read as it is, whoever tells it.
+/// A row that was just changed is read correctly, whether from the cache or from the server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_rows_are_read_back() -> TestResult {
     let server = Server::start().await?;
@@ -38,7 +38,7 @@ async fn changed_rows_are_read_back() -> TestResult {
     assert_eq!(branch.get(&at, &key(1)).await?, None);
     branch.rollback();
 
-    // A read of the row asks the server no more, as long as somebody reads rows back.
+    // While rows are being read back, the read is served from the cache without contacting the server.
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     assert!(branch.update_row(&at, &key(2), &more).await?);
     server
@@ -49,7 +49,7 @@ async fn changed_rows_are_read_back() -> TestResult {
     Ok(())
 }
 
-/// A statement whose text comes again for a column of another type is another one.
+/// A cached statement is not reused when the same text has parameters of a different type.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replaced_columns() -> TestResult {
     let server = Server::start().await?;

@@ -1,4 +1,5 @@
-//! Queries: every operation of the algebra, over values that engines compare, order and compute otherwise than Atoll if they are let.
+//! Checks of every pushed-down operation, on values that engines by default compare, sort or compute differently from
+//! Atoll.
 
 use crate::world::{TestResult, World, column, failure, table, text};
 use atoll_model::text::parse;
@@ -9,7 +10,7 @@ use atoll_ports::site::{Branch, Isolation, Replica, RowChange};
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 
-/// All rows and columns of a copy.
+/// Returns a query for all rows and columns of a replica.
 pub fn whole(at: &Replica) -> SiteQuery {
     let column = |(position, c): (usize, &atoll_model::Column)| Output {
         expr: SiteExpr::Column { source: 0, position, ty: c.ty.clone() },
@@ -30,18 +31,18 @@ pub fn whole(at: &Replica) -> SiteQuery {
     }
 }
 
-/// Some values of all rows.
+/// Returns a query that evaluates the expressions for every row.
 pub fn values(at: &Replica, exprs: Vec<SiteExpr>) -> SiteQuery {
     let output = |(n, expr): (usize, SiteExpr)| Output { ty: expr.ty(), name: format!("c{n}"), expr, nullable: true };
     SiteQuery { outputs: exprs.into_iter().enumerate().map(output).collect(), ..whole(at) }
 }
 
-/// Groups, by what they are grouped by, and some values of each.
+/// Returns a query that outputs the grouping keys and the expressions for each group.
 fn grouped(at: &Replica, keys: Vec<SiteExpr>, exprs: Vec<SiteExpr>) -> SiteQuery {
     SiteQuery { group: Some(keys.clone()), ..values(at, keys.into_iter().chain(exprs).collect()) }
 }
 
-/// The rows of the answer, whose columns have to be of the types that were asked for.
+/// Runs a query, checks the types of its result columns, and returns the rows.
 pub async fn answered(branch: &dyn Branch, query: SiteQuery) -> Result<Vec<Row>> {
     let types: Vec<SqlType> = query.outputs.iter().map(|output| output.ty.clone()).collect();
     let size = query.batch_size;
@@ -61,12 +62,12 @@ pub async fn answered(branch: &dyn Branch, query: SiteQuery) -> Result<Vec<Row>>
 }
 
 pub async fn ask(world: &World, query: SiteQuery) -> Result<Vec<Row>> {
-    // What is said to be possible is.
+    // A query that the site can translate must also run.
     world.here().statement(&query)?;
     answered(&*world.begin(Isolation::ReadCommitted).await?, query).await
 }
 
-/// The answer in some order of rows.
+/// Runs a query and returns its rows in a canonical order.
 pub async fn ask_sorted(world: &World, query: SiteQuery) -> Result<Vec<Row>> {
     let mut rows = ask(world, query).await?;
     rows.sort_by_cached_key(|row| format!("{row:?}"));
@@ -78,7 +79,7 @@ pub fn sorted(mut rows: Vec<Row>) -> Vec<Row> {
     rows
 }
 
-/// Embedded sites answer none.
+/// Returns true if the fixture's site executes queries. Embedded sites do not.
 pub fn answers(world: &World) -> bool {
     world.here().engine() != SiteEngine::Embedded
 }
@@ -129,16 +130,16 @@ pub fn up(expr: SiteExpr) -> SortKey {
     SortKey { expr, descending: false, nulls_first: false }
 }
 
-/// A column of the first source.
+/// Returns a column of the first source.
 pub fn of(at: &Replica, position: usize) -> SiteExpr {
     SiteExpr::Column { source: 0, position, ty: at.table.columns[position].ty.clone() }
 }
 
-/// Texts that collations, padding, escapes and drivers take for something else.
+/// Strings that collations, padding, escaping and drivers tend to mishandle.
 pub const NASTY: [&str; 12] =
     ["", " ", "a", "a ", "A", "ä", "Ä", "it's \"q\"", "back\\slash", "\\", "a:b ? -- /* # `", "100%_"];
 
-/// `(id int primary key, s text, v varchar(40))`: each nasty text twice, and NULLs.
+/// Creates `(id int primary key, s text, v varchar(40))` with each tricky string twice and a row of NULLs.
 pub async fn texts_table(world: &World) -> Result<Replica> {
     let columns = vec![
         column(1, "id", SqlType::Int4, true),
@@ -163,7 +164,7 @@ pub async fn what_cannot_be_asked(world: &World) -> TestResult {
     }
     let branch = world.begin(Isolation::ReadCommitted).await?;
     if world.here().answers_queries() {
-        // Another node, which in these tests computes no answers, says so when it is asked.
+        // A remote node has no executor in these tests, and reports that when it receives the query.
         assert_eq!(failure(answered(&*branch, counted).await), Some(ErrorKind::NotSupported));
         return Ok(());
     }
@@ -199,11 +200,11 @@ pub async fn texts(world: &World) -> TestResult {
         let within = SiteExpr::In(Box::new(of(&at, position)), list);
         let got = ask(world, SiteQuery { filter: vec![within.clone()], ..values(&at, vec![count()]) }).await?;
         assert_eq!(got, [[Value::Int8(6)]]);
-        // Neither in the list nor out of it: NULL.
+        // NULL satisfies neither IN nor NOT IN.
         let filter = vec![SiteExpr::Not(Box::new(within))];
         let got = ask(world, SiteQuery { filter, ..values(&at, vec![count()]) }).await?;
         assert_eq!(got, [[Value::Int8(2 * NASTY.len() as i64 - 6)]]);
-        // One that is long.
+        // A long IN list.
         let list = (0..3000).map(|n| of_text(&format!("x{n}"))).chain(["a", "\\", "Ä"].map(of_text)).collect();
         let filter = vec![SiteExpr::In(Box::new(of(&at, position)), list)];
         let got = ask(world, SiteQuery { filter, ..values(&at, vec![count()]) }).await?;
@@ -212,7 +213,7 @@ pub async fn texts(world: &World) -> TestResult {
         let got = ask(world, SiteQuery { group: Some(vec![]), ..values(&at, extremes.to_vec()) }).await?;
         assert_eq!(got, [[text(""), text("ä")]]);
     }
-    // What is computed is compared alike.
+    // Computed text is compared in the same way.
     let case = SiteExpr::Case {
         branches: vec![(SiteExpr::IsNull(Box::new(of(&at, 1))), of_text("NULL\\"))],
         otherwise: Some(Box::new(of(&at, 1))),
@@ -265,7 +266,7 @@ pub async fn groups(world: &World) -> TestResult {
         let got =
             ask(world, SiteQuery { group: Some(vec![]), ..values(&at, vec![different(of(&at, position))]) }).await?;
         assert_eq!(got, [[Value::Int8(NASTY.len() as i64)]]);
-        // Conditions on what is grouped by, and on aggregates.
+        // HAVING conditions on grouping keys and on aggregates.
         let key = SiteExpr::Coalesce(vec![of(&at, position), of_text("none")], SqlType::Text);
         let having = vec![SiteExpr::Or(vec![
             equal(key.clone(), of_text("a ")),
@@ -277,7 +278,7 @@ pub async fn groups(world: &World) -> TestResult {
     // DISTINCT.
     let distinct = grouped(&at, vec![of(&at, 2), SiteExpr::IsNull(Box::new(of(&at, 1)))], vec![]);
     assert_eq!(ask(world, distinct).await?.len(), NASTY.len() + 1);
-    // The number of groups.
+    // Count the groups.
     let counted = SiteQuery { outputs: vec![], ..grouped(&at, vec![of(&at, 1)], vec![]) };
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let batches: Vec<_> = branch.query(counted)?.try_collect().await?;
@@ -311,7 +312,7 @@ pub async fn orders(world: &World) -> TestResult {
             assert_eq!(all(ask(world, SiteQuery { offset: 22, ..ordered }).await?), want[22..]);
         }
     }
-    // Groups, by what is computed of them.
+    // Sort groups by an aggregate.
     let largest = aggregate(Aggregate::Max, Some(of(&at, 0)), SqlType::Int4);
     let order = vec![SortKey { expr: largest.clone(), descending: true, nulls_first: false }];
     let got = ask(world, SiteQuery { order, limit: Some(2), ..grouped(&at, vec![of(&at, 2)], vec![largest]) }).await?;
@@ -358,7 +359,7 @@ pub async fn numbers(world: &World) -> TestResult {
     }
     let at = numbers_table(world).await?;
     let smallest = |n: i64| equal(of(&at, 0), int(n as i32));
-    // What fits is computed, and what does not is an error, in the answer as in a condition.
+    // An overflow is an error, both in the select list and in a condition.
     let one = |ty: &SqlType| constant(ty.clone(), "1");
     for (position, largest) in [(1, 32766i64), (2, 2_147_483_646), (3, 9_223_372_036_854_775_806)] {
         let ty = at.table.columns[position].ty.clone();
@@ -378,7 +379,7 @@ pub async fn numbers(world: &World) -> TestResult {
             assert_eq!(failure(ask(world, outside).await), Some(ErrorKind::NumericOutOfRange), "{ty}");
         }
     }
-    // Sums, which are wider than what is summed up.
+    // Sums have a wider type than their argument.
     let wide = |p, s| SqlType::Numeric(Some((p, s)));
     let sum = |position: usize, ty: SqlType| aggregate(Aggregate::Sum, Some(of(&at, position)), ty);
     let sums = vec![
@@ -395,7 +396,7 @@ pub async fn numbers(world: &World) -> TestResult {
         .map(|(sum, text)| parse(&sum.ty(), text))
         .collect();
     assert_eq!(got, [want?]);
-    // Exact digits: nothing is rounded, cut off, or lost at the end.
+    // Decimal arithmetic is exact, with no rounding or truncation.
     let n = || of(&at, 4);
     let product = computed(Arithmetic::Multiply, n(), n(), wide(25, 6));
     let total =
@@ -405,7 +406,7 @@ pub async fn numbers(world: &World) -> TestResult {
     assert_eq!(got[0], [exact("50.765625", 25)?, exact("43.765625", 38)?]);
     assert_eq!(got[1], [exact("999999999998000000.000001", 25)?, exact("10223372036852775807.000001", 38)?]);
     assert_eq!(got[4], [Value::Null, Value::Null]);
-    // Comparisons of numbers, also of several types.
+    // Numeric comparisons, including between different types.
     for (filter, want) in [
         (compare(Comparison::Less, of(&at, 5), constant(SqlType::Numeric(None), "0")?), 2),
         (equal(of(&at, 5), constant(SqlType::Numeric(None), "1234567890123456789.0123456789")?), 1),
@@ -431,12 +432,12 @@ pub async fn numbers(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Values of every type that compares, as constants, in conditions, groups, orders, extremes, and computed.
+/// Checks values of every comparable type as constants, and in conditions, groups, sorts, min/max and expressions.
 pub async fn values_of_every_kind(world: &World) -> TestResult {
     if !answers(world) {
         return Ok(());
     }
-    // In their order.
+    // Each pair is in ascending order.
     let kinds = [
         (SqlType::Bool, ["false", "true"]),
         (SqlType::Int2, ["-1", "1"]),
@@ -472,7 +473,7 @@ pub async fn values_of_every_kind(world: &World) -> TestResult {
         let got = ask_sorted(world, grouped(&at, vec![here()], vec![count()])).await?;
         let want = [(low.clone(), 1), (high.clone(), 2), (Value::Null, 1)];
         assert_eq!(got, sorted(want.map(|(v, n)| vec![v, Value::Int8(n)]).to_vec()), "{ty}");
-        // Computed values are of the type that was asked for.
+        // Computed values have the requested type.
         let fallback = SiteExpr::Coalesce(vec![here(), least.clone()], ty.clone());
         let is_least = equal(here(), least.clone());
         let case = SiteExpr::Case { branches: vec![(is_least, most)], otherwise: None, ty: ty.clone() };
@@ -494,7 +495,7 @@ pub async fn values_of_every_kind(world: &World) -> TestResult {
         let got = ask(world, SiteQuery { group: Some(vec![]), ..values(&at, extremes) }).await?;
         assert_eq!(got, [[low, high]], "{ty}");
     }
-    // Three values of a condition, as values.
+    // Conditions as values, with three-valued logic.
     let truth = of(&at, 1);
     let unlike = SiteExpr::Not(Box::new(truth.clone()));
     let both = SiteExpr::And(vec![truth.clone(), unlike.clone()]);
@@ -530,7 +531,7 @@ pub async fn joins(world: &World) -> TestResult {
     let none = on.into_iter().chain([equal(right(1), of_text("A"))]).collect();
     let got = ask(world, joined(SourceJoin::Left(none))).await?;
     assert_eq!(got, [[Value::Int8(23 + 4), Value::Int8(4)]]);
-    // What an outer join has not found comes last, though no column there may be NULL.
+    // NULLs from an outer join sort last, even if the column is declared NOT NULL.
     let mut query = values(&one, vec![of(&one, 0), right(0)]);
     let on = vec![equal(of(&one, 0), right(0)), compare(Comparison::Less, right(0), int(2))];
     query.sources.push(Source { replica: other.clone(), beside: vec![], join: SourceJoin::Left(on) });
@@ -538,13 +539,13 @@ pub async fn joins(world: &World) -> TestResult {
     let got = ask(world, query).await?;
     let row = |a: i32, b: Value| vec![Value::Int4(a), b];
     assert_eq!(got, [row(0, Value::Int4(0)), row(1, Value::Int4(1)), row(2, Value::Null)]);
-    // All pairs.
+    // A cross join.
     let got = ask(world, joined(SourceJoin::Inner(vec![]))).await?;
     assert_eq!(got, [[Value::Int8(625), Value::Int8(625)]]);
     Ok(())
 }
 
-/// Aggregates of nothing.
+/// Checks aggregates over no rows.
 pub async fn no_rows(world: &World) -> TestResult {
     if !answers(world) {
         return Ok(());
@@ -563,7 +564,7 @@ pub async fn no_rows(world: &World) -> TestResult {
     assert!(ask(world, SiteQuery { having, ..all.clone() }).await?.is_empty());
     let by_key = SiteQuery { filter: nothing.clone(), ..grouped(&at, vec![of(&at, 1)], aggregates) };
     assert!(ask(world, by_key).await?.is_empty());
-    // One row, whatever is in it.
+    // An empty grouping yields one row even without an aggregate.
     let constant = SiteQuery { filter: nothing, group: Some(vec![]), ..values(&at, vec![int(5)]) };
     assert_eq!(ask(world, constant.clone()).await?, [[Value::Int4(5)]]);
     let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -572,7 +573,7 @@ pub async fn no_rows(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Texts that differ behind what a server may look at.
+/// Checks strings that differ only after the prefix that a server may compare.
 pub async fn long_texts(world: &World) -> TestResult {
     if !answers(world) {
         return Ok(());
@@ -588,7 +589,7 @@ pub async fn long_texts(world: &World) -> TestResult {
     let outputs = vec![different(of(&at, 1)), aggregate(Aggregate::Max, Some(of(&at, 1)), SqlType::Text)];
     let got = ask(world, SiteQuery { group: Some(vec![]), ..values(&at, outputs) }).await?;
     assert_eq!(got, [[Value::Int8(3), text(&long("b"))]]);
-    // In their order, or not at all.
+    // The site must either sort correctly or reject the query.
     let ordered =
         SiteQuery { order: vec![up(of(&at, 1)), up(of(&at, 0))], limit: Some(3), ..values(&at, vec![of(&at, 0)]) };
     match ask(world, ordered).await {

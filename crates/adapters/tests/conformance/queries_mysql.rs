@@ -1,4 +1,4 @@
-//! Queries of MySQL sites: the statements, letter by letter, and tables that compare texts in their own way.
+//! Tests of queries at MySQL sites: the exact SQL text, and tables with their own collations.
 
 use crate::faults::adopted;
 use crate::maria::Maria;
@@ -12,7 +12,8 @@ use futures::StreamExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A copy of `(id int primary key, s text, v varchar(20), n numeric(10,2), big numeric, b bool, c char(3))`, as fragment 7.
+/// Returns a replica of `(id int primary key, s text, v varchar(20), n numeric(10,2), big numeric, b bool, c char(3))`
+/// as fragment 7.
 fn copy(adopted_as: Option<&str>) -> Replica {
     let columns = vec![
         column(1, "id", SqlType::Int4, true),
@@ -32,7 +33,7 @@ fn copy(adopted_as: Option<&str>) -> Replica {
 }
 
 fn site() -> atoll_model::Result<Arc<dyn Site>> {
-    // Nobody is asked.
+    // No connection is ever opened.
     mysql(1, "mysql://app:secret@127.0.0.1:1/app", &[])
 }
 
@@ -138,16 +139,22 @@ fn statements() -> TestResult {
     ] {
         assert_eq!(site.statement(&query)?, want);
     }
-    // What is left to the engine, and why.
+    // Queries that are not pushed down, and the reasons.
     for (query, why) in [
-        (whole(&own), "all rows of a copy at a MySQL site in one answer"),
+        (whole(&own), "a full scan as a single query is not supported at a MySQL site"),
         (
             SiteQuery { order: vec![sort(of(&own, 1), false, false)], ..whole(&own) },
-            "an order of text values without a length at a MySQL site",
+            "sorting by text values of unbounded length is not supported at a MySQL site",
         ),
-        (values(&own, vec![multiplied(&own, 4), of(&own, 0)]), "a product of so many digits at a MySQL site"),
-        (exactly(&own, like(&own, "a\\")), "a pattern that ends with a backslash at a MySQL site"),
-        (exactly(&own, equal(of(&own, 6), of_text("a"))), "computing with values of type character(3) at a MySQL site"),
+        (
+            values(&own, vec![multiplied(&own, 4), of(&own, 0)]),
+            "multiplication at this precision is not supported at a MySQL site",
+        ),
+        (exactly(&own, like(&own, "a\\")), "a pattern that ends with a backslash is not supported at a MySQL site"),
+        (
+            exactly(&own, equal(of(&own, 6), of_text("a"))),
+            "an expression on type character(3) is not supported at a MySQL site",
+        ),
     ] {
         let error = site.statement(&query).err().ok_or("taken")?;
         assert_eq!(error.kind(), ErrorKind::NotSupported);
@@ -156,7 +163,7 @@ fn statements() -> TestResult {
     Ok(())
 }
 
-/// Texts that the site takes for equal, and Atoll does not.
+/// Strings that are equal in the site's collation are still distinct in Atoll.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_collations() -> TestResult {
     let server = Maria::start().await?;
@@ -197,7 +204,7 @@ async fn other_collations() -> TestResult {
     Ok(())
 }
 
-/// Whatever the server is configured to, sessions say for themselves what they want.
+/// Atoll's session settings override the server's configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn other_settings() -> TestResult {
     let server = Maria::start().await?;
@@ -224,21 +231,21 @@ async fn other_settings() -> TestResult {
     Ok(())
 }
 
-/// A query that is given up before its first row comes is stopped at the server, and the transaction goes on.
+/// A query that is abandoned before its first row is cancelled on the server, and the transaction can continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn given_up_early() -> TestResult {
     let world = World::mysql().await?;
     let at = large(&world).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
         let branch = world.begin(isolation).await?;
-        // Billions of pairs.
+        // The join produces billions of rows.
         let pairs = Source { replica: at.clone(), beside: vec![], join: SourceJoin::Inner(vec![]) };
         let mut counted = SiteQuery { group: Some(vec![]), ..values(&at, vec![count()]) };
         counted.filter.push(compare(Comparison::NotEqual, of(&at, 1), of_text("")));
         counted.sources.extend([pairs.clone(), pairs]);
         let mut given_up = branch.query(counted)?;
         let early = tokio::time::timeout(Duration::from_millis(500), given_up.next()).await;
-        assert!(early.is_err(), "it takes longer");
+        assert!(early.is_err(), "the query should still be running");
         drop(given_up);
         let next = tokio::time::timeout(Duration::from_secs(30), branch.get(&at, &key(7))).await??;
         assert!(next.is_some());
@@ -248,7 +255,7 @@ async fn given_up_early() -> TestResult {
     Ok(())
 }
 
-/// What is no boolean is an error, whether it is read or computed with.
+/// A value other than 0 or 1 in a boolean column is an error, both in a scan and in an expression.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn numbers_for_booleans() -> TestResult {
     let server = Maria::start().await?;

@@ -1,4 +1,4 @@
-//! Reading: by key, by ranges of orders, values of every type, large results.
+//! Checks of reading: by key, by index range, with every type, and with large results.
 
 use crate::world::{
     TestResult, World, account, begin, column, count, everything, failure, index, insert, key, lock, rows, table, text,
@@ -13,7 +13,7 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Three rows of every type that a table can have: ordinary, extreme, NULL.
+/// Returns an ordinary and an extreme value of every storable type.
 fn samples(special_floats: bool) -> Vec<(SqlType, [Value; 2])> {
     let list = |items: Vec<Value>| Value::Array(items);
     let of = |ty: SqlType| SqlType::Array(Box::new(ty));
@@ -58,7 +58,7 @@ pub async fn every_type(world: &World) -> TestResult {
         .collect();
     all.push(std::iter::once(Value::Int4(2)).chain(samples.iter().map(|_| Value::Null)).collect());
 
-    // As one row each, and as many rows of one call.
+    // Insert both a single row and several rows in one call.
     world.write(&at, vec![RowChange::Insert(all[0].clone())]).await?;
     world.write(&at, all[1..].iter().cloned().map(RowChange::Insert).collect()).await?;
     assert_eq!(world.rows(&at).await?, all);
@@ -68,7 +68,7 @@ pub async fn every_type(world: &World) -> TestResult {
         let locked = lock(&*branch, &at, n as i32).await?;
         assert_eq!(locked.row.as_ref(), Some(row));
     }
-    // The other way round, by updates of one and of several rows.
+    // Swap the values, with a single-row and a multi-row update.
     let turned: Vec<Row> = (0..3usize)
         .map(|n| std::iter::once(Value::Int4(n as i32)).chain(all[2 - n][1..].iter().cloned()).collect())
         .collect();
@@ -78,7 +78,7 @@ pub async fn every_type(world: &World) -> TestResult {
     branch.commit().await?;
     assert_eq!(world.rows(&at).await?, turned);
 
-    // The columns of a batch are those asked for, and say their type.
+    // A batch has the requested columns, with their types.
     let request = ScanRequest { columns: vec![9, 0], limit: Some(1), ..everything(&at) };
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let batches: Vec<_> = branch.scan(&at, request)?.try_collect().await?;
@@ -87,7 +87,7 @@ pub async fn every_type(world: &World) -> TestResult {
     Ok(())
 }
 
-/// A column of seconds holds as many digits as it declares, and is compared with values of more.
+/// Checks that a time column stores its declared precision and compares correctly with more precise values.
 pub async fn digits_of_seconds(world: &World) -> TestResult {
     let columns = vec![
         column(1, "moment", SqlType::Timestamp(Some(0)), true),
@@ -134,10 +134,10 @@ pub async fn by_key(world: &World) -> TestResult {
     Ok(())
 }
 
-/// All columns of an account.
+/// The positions of all columns of an account.
 const WHOLE: [usize; 3] = [0, 1, 2];
 
-/// Rows read outside of transactions, many at once.
+/// Checks many concurrent point reads outside a transaction.
 pub async fn committed_rows(world: &World) -> TestResult {
     let (at, site) = (&world.accounts(40).await?, world.here());
     let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -149,19 +149,20 @@ pub async fn committed_rows(world: &World) -> TestResult {
     let read = try_join_all(keys.iter().map(|key| site.read(at, key, &WHOLE))).await?;
     assert_eq!(read, (1..=60).chain(1..=20).map(expected).collect::<Vec<_>>());
     branch.commit().await?;
-    // What was committed is seen by whoever asks after that.
+    // A read that starts after a commit sees it.
     let read = try_join_all([50, 7, 8, 50].map(|n| async move { site.read(at, &key(n), &WHOLE).await })).await?;
     assert_eq!(read, [Some(account(50, "50@x", 1)), None, expected(8), Some(account(50, "50@x", 1))]);
-    // Of what is not wanted, nothing is promised; readers of several kinds, and more of them than a site tells apart, do not disturb each other.
+    // Only the requested columns are guaranteed. Readers of different column sets do not interfere, even if there are
+    // more sets than the site caches.
     let sets: Vec<Vec<usize>> =
         (0..40).map(|n| [vec![2], vec![1], vec![1, 0, 1], vec![], vec![2; n + 1]][n % 5].clone()).collect();
     let read = try_join_all(sets.iter().map(|wanted| async move { site.read(at, &key(3), wanted).await })).await?;
     for (row, wanted) in read.into_iter().zip(&sets) {
-        let (row, whole) = (row.expect("the row is there"), account(3, "3@x", 100));
+        let (row, whole) = (row.expect("the row exists"), account(3, "3@x", 100));
         assert_eq!(row.len(), whole.len());
         assert!(wanted.iter().all(|at| row[*at] == whole[*at]), "{wanted:?}: {row:?}");
     }
-    // Somebody who stops waiting takes nobody along.
+    // Cancelling some reads does not affect the others.
     for gone in 0..12 {
         let mut asked: Vec<_> =
             (21..=26).map(|n| async move { site.read(at, &key(n), &WHOLE).await }.boxed().fuse()).collect();
@@ -171,7 +172,7 @@ pub async fn committed_rows(world: &World) -> TestResult {
         let left = asked.split_off(gone % 6);
         drop(asked);
         for mut one in left {
-            // What was there at once has been answered already.
+            // Skip the reads that completed at their first poll.
             if !one.is_terminated() {
                 assert!((&mut one).await?.is_some());
             }
@@ -180,7 +181,7 @@ pub async fn committed_rows(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Keys that a site might take for the same.
+/// Checks point reads with text keys that a site's collation might treat as equal.
 pub async fn committed_texts(world: &World) -> TestResult {
     let columns = vec![column(1, "word", SqlType::Text, true), column(2, "n", SqlType::Int4, false)];
     let at = world.create(&Arc::new(table("words", columns, 1, vec![]))).await?;
@@ -194,7 +195,7 @@ pub async fn committed_texts(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Orders two values, NULL last.
+/// Compares two values, with NULL last.
 fn order(a: &Value, b: &Value) -> Ordering {
     match (a.is_null(), b.is_null()) {
         (false, false) => a.compare(b).expect("values of one column can be compared"),
@@ -202,7 +203,7 @@ fn order(a: &Value, b: &Value) -> Ordering {
     }
 }
 
-/// How an entry stands to a bound, which is a prefix of it.
+/// Compares an index entry with a bound, which may be a prefix.
 fn against(entry: &[Value], bound: &[Value]) -> Ordering {
     entry.iter().zip(bound).map(|(a, b)| order(a, b)).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
 }
@@ -221,9 +222,9 @@ fn within(entry: &[Value], range: &KeyRange) -> bool {
         }
 }
 
-/// Every range of a small table's key and index, against what the port's words say.
+/// Checks every range of a small table's key and index against a reference implementation.
 pub async fn ranges(world: &World) -> TestResult {
-    // Letters that a dictionary sorts otherwise than their bytes, and one that padding makes another.
+    // Strings whose dictionary order differs from their byte order, and one that padding would make equal to another.
     let letters = ["", "B", "_", "a", "a ", "ä"];
     let columns = vec![
         column(1, "n", SqlType::Int4, true),
@@ -265,7 +266,7 @@ pub async fn ranges(world: &World) -> TestResult {
                 if reverse {
                     want.reverse();
                 }
-                // Entries that are equal may come in any order.
+                // Equal index entries may be returned in any order.
                 let entries = |rows: &[Row]| rows.iter().map(entry).collect::<Vec<_>>();
                 assert_eq!(entries(&got), entries(&want), "{range:?} of {index:?}, reverse: {reverse}");
                 let by_key = |a: &Row, b: &Row| against(&a[..2], &b[..2]);
@@ -296,7 +297,7 @@ pub async fn no_columns(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Enough rows for several portions of whatever size.
+/// Enough rows to fill several pages of any size.
 pub const MANY: i32 = 20_000;
 
 pub async fn large(world: &World) -> Result<Replica, atoll_model::Error> {
@@ -311,14 +312,14 @@ pub async fn large_scans(world: &World) -> TestResult {
     let at = large(world).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let got = rows(&*branch, &at, ScanRequest { columns: vec![0], ..everything(&at) }).await?;
-    assert!(got.iter().map(|row| row[0].as_i64()).eq((0..i64::from(MANY)).map(Some)), "in the order of the key");
+    assert!(got.iter().map(|row| row[0].as_i64()).eq((0..i64::from(MANY)).map(Some)), "rows must be in key order");
     let backwards = ScanRequest { columns: vec![2], reverse: true, limit: Some(15_000), ..everything(&at) };
     let got = rows(&*branch, &at, backwards).await?;
     assert_eq!((got.len(), got[14_999][0].as_i64()), (15_000, Some(i64::from(MANY) - 15_000)));
     Ok(())
 }
 
-/// Scans of one branch do not wait for each other's readers.
+/// Checks that a scan does not wait for the consumer of another scan in the same branch.
 pub async fn scans_side_by_side(world: &World) -> TestResult {
     let at = large(world).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
@@ -326,7 +327,7 @@ pub async fn scans_side_by_side(world: &World) -> TestResult {
         let mut first = branch.scan(&at, everything(&at))?;
         let mut second = branch.scan(&at, ScanRequest { reverse: true, ..everything(&at) })?;
         let mut got = first.next().await.ok_or("rows")??.num_rows();
-        // The first one has more on its way than it has given.
+        // The first scan still has a fetch in progress.
         assert_eq!(branch.get(&at, &key(5)).await?.map(|row| row[2].clone()), Some(Value::Int8(5)));
         let mut other = 0;
         while let Some(batch) = second.next().await {
@@ -340,7 +341,7 @@ pub async fn scans_side_by_side(world: &World) -> TestResult {
     Ok(())
 }
 
-/// A scan that is given up leaves the branch as good as it was.
+/// Checks that abandoning a scan leaves the branch usable.
 pub async fn abandoned_scans(world: &World) -> TestResult {
     let at = large(world).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::Serializable] {
@@ -358,7 +359,7 @@ pub async fn abandoned_scans(world: &World) -> TestResult {
         branch.apply(&at, vec![insert(-1, &format!("{isolation:?}"), 0)]).await?;
         branch.rollback();
     }
-    // What another scan still reads outlives the next statement.
+    // An open scan remains valid after the next statement starts.
     let branch = begin(world.here(), Isolation::ReadCommitted).await?;
     let mut cursor = branch.scan(&at, everything(&at))?;
     let mut got = cursor.next().await.ok_or("rows")??.num_rows();
@@ -372,7 +373,7 @@ pub async fn abandoned_scans(world: &World) -> TestResult {
     Ok(())
 }
 
-/// What is written after a scan has begun is not in it.
+/// Checks that a scan does not see writes made after it started.
 pub async fn scans_and_later_writes(world: &World) -> TestResult {
     let at = large(world).await?;
     let first = ScanRequest { columns: vec![0], ..everything(&at) };
@@ -380,7 +381,7 @@ pub async fn scans_and_later_writes(world: &World) -> TestResult {
     before_later_writes(world, &at, &[Isolation::ReadCommitted, Isolation::RepeatableRead], read).await
 }
 
-/// Reads all rows, and writes when the first of them have come.
+/// Reads all rows, writes after the first batch, and checks that the write is not visible.
 pub async fn before_later_writes(
     world: &World,
     at: &Replica,

@@ -1,4 +1,4 @@
-//! Sites of another node: what can go wrong between two nodes, and how one coordinator follows another.
+//! Tests of another node's sites: network faults between nodes, and coordinator changes.
 
 use crate::faults::{Outcomes, back, made, made_of, reads};
 use crate::world::{
@@ -26,25 +26,25 @@ use tokio::sync::watch;
 const HERE: &str = "here:1";
 const THERE: &str = "there:1";
 
-/// Far longer than anything takes that is not waited for.
+/// A timeout far longer than any operation that does not block.
 const SOON: Duration = Duration::from_secs(20);
 
-/// A node that listens, and the way there.
+/// A listening node and the transport that reaches it.
 pub struct There {
     pub way: Arc<dyn Transport>,
     pub address: String,
-    /// Where it listens, if that ends with this.
+    /// The gRPC server, which stops when this is dropped.
     pub listening: Option<Listening>,
 }
 
-/// Has a node answer in a network within this process.
+/// Serves the handlers on an in-process network.
 pub async fn in_memory(answerers: Answerers) -> Outcomes<There> {
     let network = Network::default();
     network.listen(THERE, answerers);
     Ok(There { way: network.of(NodeId(1), HERE), address: THERE.to_owned(), listening: None })
 }
 
-/// Has a node answer on a free port of the loopback.
+/// Serves the handlers over gRPC on a free loopback port.
 pub async fn over_grpc(answerers: Answerers) -> Outcomes<There> {
     let listening = listen("127.0.0.1:0".parse()?, answerers, Options::new(NodeId(2), THERE)).await?;
     let transport = GrpcTransport::new(Options::new(NodeId(1), HERE));
@@ -53,7 +53,7 @@ pub async fn over_grpc(answerers: Answerers) -> Outcomes<There> {
     Ok(There { way: Arc::new(transport), address: listening.addr().to_string(), listening: Some(listening) })
 }
 
-/// What a node with this engine answers.
+/// Returns the RPC handlers of a node with the given engine.
 pub fn answerers(engine: &Arc<EmbeddedEngine>) -> Answerers {
     Answerers::default().with(Service::Sites, SiteServer::new(Arc::new(Engine(engine.clone()))))
 }
@@ -70,13 +70,13 @@ impl Host for Engine {
         self.0.site_in(id, epoch)
     }
 
-    /// The engine that computes answers is of another layer; it is tested on whole nodes.
+    /// The query executor belongs to another layer and is tested with complete nodes.
     async fn query(&self, _: &Arc<dyn Branch>, _: SiteQuery) -> Result<BatchStream> {
         Err(Error::unsupported("queries"))
     }
 }
 
-/// Two nodes, and between them a network that loses what it is told to.
+/// Two nodes connected by a network with fault injection.
 struct Nodes {
     network: Network,
     way: Arc<Lossy>,
@@ -93,7 +93,7 @@ impl Nodes {
         Ok(Nodes { network, way, engine, _dir: dir })
     }
 
-    /// A site of the other node, as the coordinator of this epoch sees it.
+    /// Returns a site of the other node, accessed in the given epoch.
     fn site(&self, epoch: u64) -> Arc<dyn Site> {
         self.site_for(Caller { epoch, run: 1 })
     }
@@ -108,23 +108,23 @@ impl Nodes {
         RemoteNode::new(self.way.clone(), address, || false, ParticipantId(1), caller, pace, runs).site(SiteId(1))
     }
 
-    /// The process of the other node ends, and another begins.
+    /// Simulates a restart of the other node's process.
     fn restart(&self) {
         self.network.kill(THERE);
         self.network.listen(THERE, answerers(&self.engine));
     }
 }
 
-/// What becomes of the next message of a conversation that is under way.
+/// The fault to inject at the next message on an open stream.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 enum Fate {
     #[default]
     Arrives,
-    /// It is lost, and so is the conversation.
+    /// The message is lost and the stream fails.
     Lost,
-    /// It arrives, and the answer is lost with the conversation.
+    /// The message is delivered, but its response is lost and the stream fails.
     Unanswered,
-    /// Nothing moves any more, and nobody is told.
+    /// All traffic stops without an error.
     Stuck,
 }
 
@@ -145,7 +145,7 @@ impl Transport for Lossy {
     ) -> std::result::Result<Bytes, Failure> {
         if *self.next.lock() == Fate::Stuck {
             tokio::time::sleep(within).await;
-            return Err(Failure::lost(address, "it stands still"));
+            return Err(Failure::lost(address, "the node is not responding"));
         }
         self.way.ask(address, service, question, within).await
     }
@@ -177,7 +177,7 @@ impl Transport for Lossy {
                                     there.incoming.next().await;
                                 }
                                 *next.lock() = Fate::Arrives;
-                                let lost = Failure::lost(THERE, "the network was cut").error();
+                                let lost = Failure::lost(THERE, "the network was partitioned").error();
                                 drop(carrier.outgoing.fail(lost).await);
                                 return;
                             }
@@ -211,7 +211,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) -> TestResult {
     Ok(())
 }
 
-/// A commit whose answer is lost is asked for, so that the client knows.
+/// If a commit's response is lost, the client queries its outcome.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_commits() -> TestResult {
     let nodes = Nodes::new()?;
@@ -223,7 +223,7 @@ async fn lost_commits() -> TestResult {
         Ok::<_, Error>(branch)
     };
     let there = async |id: i32| {
-        // What is asked next may still go the way that has just broken.
+        // The next request could still use the stream that has just failed.
         back(&site, &at).await?;
         Ok::<_, Box<dyn std::error::Error>>(begin(&site, Isolation::ReadCommitted).await?.get(&at, &key(id)).await?)
     };
@@ -235,11 +235,11 @@ async fn lost_commits() -> TestResult {
 
     let branch = writing(11).await?;
     *nodes.way.next.lock() = Fate::Lost;
-    let error = branch.commit().await.expect_err("it has not arrived");
+    let error = branch.commit().await.expect_err("the commit was not delivered");
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::SiteUnavailable, Outcome::Determinate));
     assert_eq!(there(11).await?, None);
 
-    // A process that is gone takes along what it knew.
+    // A restarted process no longer has the outcomes of earlier commits.
     let branch = writing(12).await?;
     *nodes.way.next.lock() = Fate::Unanswered;
     let (committed, ()) = tokio::join!(branch.commit(), async {
@@ -253,7 +253,7 @@ async fn lost_commits() -> TestResult {
     }
     assert_eq!(there(12).await?, Some(account(12, "12", 1)));
 
-    // Of a prepare the coordinator finds out itself.
+    // The transaction coordinator resolves a lost prepare itself.
     let name = PreparedName::new("atoll_lost:1")?;
     for (id, fate) in [(13, Fate::Unanswered), (14, Fate::Lost)] {
         let branch = writing(id).await?;
@@ -269,7 +269,7 @@ async fn lost_commits() -> TestResult {
     Ok(())
 }
 
-/// Nobody has looked after the node since, and the first question does not go the way that has ended.
+/// The first request after a restart does not use the closed stream, even if no probe has run since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_process_between_two_questions() -> TestResult {
     let nodes = Nodes::new()?;
@@ -278,7 +278,7 @@ async fn another_process_between_two_questions() -> TestResult {
     let site =
         RemoteNode::new(way, address, || false, ParticipantId(1), Caller { epoch: 1, run: 1 }, pace, all_go_on());
     let site = site.site(SiteId(1));
-    // It is looked after once, at the beginning.
+    // The only probe runs at the start.
     tokio::time::sleep(Duration::from_millis(100)).await;
     for _ in 0..10 {
         site.in_doubt().await?;
@@ -289,7 +289,8 @@ async fn another_process_between_two_questions() -> TestResult {
     Ok(())
 }
 
-/// In the middle of a result and of a transaction: both end with an error, their locks are free, and the site is used again.
+/// Losing the node fails an open scan and an open transaction and releases their locks. The site is usable again once
+/// the node returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gone_and_back() -> TestResult {
     let nodes = Nodes::new()?;
@@ -310,11 +311,11 @@ async fn gone_and_back() -> TestResult {
         while let Some(batch) = scan.next().await {
             ended = batch.err();
         }
-        assert_eq!(ended.map(|e| e.kind()), Some(ErrorKind::SiteUnavailable), "a result that is cut off is no result");
+        assert_eq!(ended.map(|e| e.kind()), Some(ErrorKind::SiteUnavailable), "a truncated scan must fail");
         assert_eq!(failure(writer.get(&at, &key(1)).await), Some(ErrorKind::SiteUnavailable));
-        let lost = writer.commit().await.expect_err("it was rolled back");
+        let lost = writer.commit().await.expect_err("the transaction was rolled back");
         assert_eq!(lost.outcome(), Outcome::Determinate, "{lost:?}");
-        until("it is not seen that the node is gone", || site.is_down()).await?;
+        until("the node was not marked as down", || site.is_down()).await?;
         let began = Instant::now();
         assert_eq!(failure(begin(&site, Isolation::ReadCommitted).await.map(drop)), Some(ErrorKind::SiteUnavailable));
         assert_eq!(failure(site.read(&at, &key(1), &[0]).await), Some(ErrorKind::SiteUnavailable));
@@ -324,7 +325,7 @@ async fn gone_and_back() -> TestResult {
         if is_restarted {
             nodes.restart();
         }
-        until("it is not seen that the node is back", || !site.is_down()).await?;
+        until("the node was not marked as up", || !site.is_down()).await?;
         let next = site.begin(BranchOptions::default()).await?;
         assert_eq!(lock(&*next, &at, 1).await?.row, Some(account(1, "1@x", 100)));
         assert!(site.read(&at, &key(1), &[0]).await?.is_some());
@@ -332,7 +333,7 @@ async fn gone_and_back() -> TestResult {
     Ok(())
 }
 
-/// A node that stands still is found out.
+/// A hung node is detected by probes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standing_still() -> TestResult {
     let nodes = Nodes::new()?;
@@ -348,7 +349,7 @@ async fn standing_still() -> TestResult {
     back(&site, &at).await
 }
 
-/// A new coordinator finds no locks of the old one, which can do nothing more.
+/// A new coordinator is not blocked by the old one's locks, and the old one is fenced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newer_epoch() -> TestResult {
     let nodes = Nodes::new()?;
@@ -376,14 +377,13 @@ async fn a_newer_epoch() -> TestResult {
     }
     set(&*next, &at, 1, 7).await?;
     next.commit().await?;
-    // What is prepared is not the coordinator's alone.
+    // The new coordinator can finish the old one's prepared transaction.
     assert_eq!(new.finish(&name, true).await?, Finished::Now);
     assert_eq!(new.read(&at, &key(2), &[0, 1, 2]).await?, Some(account(2, "2@x", 6)));
     Ok(())
 }
 
-/// For whom a branch waits is known here, for those who look for deadlocks that lead through several nodes.
-/// A node that is taken for lost changes nothing any more, whatever it believes; its next run does.
+/// A fenced incarnation cannot change anything, even if it has not noticed. The node's next incarnation can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_that_was_lost() -> TestResult {
     let nodes = Nodes::new()?;
@@ -395,7 +395,7 @@ async fn a_run_that_was_lost() -> TestResult {
     let branch = begin(&lost, Isolation::ReadCommitted).await?;
     set(&*branch, &at, 1, 5).await?;
     server.learn(&Runs::new(3, [1, 2]), 1).await?;
-    // It may have sent that before it heard, and is told no more than that.
+    // The commit may have been sent before the client noticed the fence. Its outcome is then unknown.
     let outcome = failure(branch.commit().await);
     assert!(
         matches!(outcome, Some(ErrorKind::CoordinatorChanged | ErrorKind::StatementCompletionUnknown)),
@@ -406,7 +406,7 @@ async fn a_run_that_was_lost() -> TestResult {
     assert_eq!(lock(&*branch, &at, 1).await?.row, Some(account(1, "1@x", 100)));
     set(&*branch, &at, 1, 7).await?;
     branch.commit().await?;
-    // It takes no part itself, and hears from others whom it is to refuse.
+    // The server also receives ended incarnations from other nodes' probes.
     let branch = begin(&next, Isolation::ReadCommitted).await?;
     set(&*branch, &at, 1, 8).await?;
     let (known, runs) = watch::channel(Runs::default());
@@ -417,7 +417,7 @@ async fn a_run_that_was_lost() -> TestResult {
     let branch = begin(&present, Isolation::ReadCommitted).await?;
     assert_eq!(lock(&*branch, &at, 1).await?.row, Some(account(1, "1@x", 7)));
     branch.rollback();
-    // This node coordinates by now, and no other has used its sites in the new epoch yet.
+    // Fencing works in a new epoch in which no other node has used the sites yet.
     nodes.engine.admit(2).await?;
     server.learn(&Runs::new(5, [1]), 2).await?;
     Ok(())
@@ -432,7 +432,7 @@ async fn who_waits_for_whom() -> TestResult {
     lock(&*holder, &at, 1).await?;
     let waiting = site.begin(BranchOptions::default()).await?;
     let seen = async {
-        until("it is not told for whom it waits", || waiting.blocked_by() == [holder.lock_owner()]).await?;
+        until("the blocker was not reported", || waiting.blocked_by() == [holder.lock_owner()]).await?;
         holder.rollback();
         Ok::<_, Box<dyn std::error::Error>>(())
     };
@@ -440,10 +440,10 @@ async fn who_waits_for_whom() -> TestResult {
     seen?;
     assert!(locked?.locked);
     assert!(waiting.get(&at, &key(1)).await?.is_some());
-    until("it waits no more", || waiting.blocked_by().is_empty()).await
+    until("the blocker was not cleared", || waiting.blocked_by().is_empty()).await
 }
 
-/// Who has begun to wait and does not go on keeps nobody else of the branch waiting.
+/// A request that is no longer being polled does not block other requests of the branch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn halfway() -> TestResult {
     let nodes = Nodes::new()?;
@@ -463,7 +463,7 @@ async fn halfway() -> TestResult {
     Ok(())
 }
 
-/// Rows that are larger than a message.
+/// Rows can be larger than a transport message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_rows() -> TestResult {
     let nodes = Nodes::new()?;

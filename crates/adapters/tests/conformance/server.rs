@@ -1,4 +1,4 @@
-//! A private PostgreSQL server on a free port of the loopback, stopped when it is dropped.
+//! A private PostgreSQL server on a free loopback port. It is stopped when dropped.
 
 use atoll_e2e::server::{free_port, postgres_programs, server_account};
 use std::fs::File;
@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio_postgres::NoTls;
 
-/// The password of every user of a test's server.
+/// The password of every user on a test server.
 pub const PASSWORD: &str = "s3cret";
 
-/// A server.
+/// A PostgreSQL server for one test.
 pub struct Server {
     process: Option<Child>,
     directory: TempDir,
@@ -31,12 +31,12 @@ fn failed(what: &str, why: impl std::fmt::Display) -> io::Error {
 }
 
 impl Server {
-    /// Creates and starts one.
+    /// Creates and starts a server.
     pub async fn start() -> io::Result<Self> {
         Self::start_with(&["max_prepared_transactions=50"]).await
     }
 
-    /// As above, with other settings.
+    /// Like `start`, with the given settings.
     pub async fn start_with(settings: &[&str]) -> io::Result<Self> {
         let directory = tempfile::Builder::new().prefix("atoll-pg-").tempdir()?;
         let account = server_account()?;
@@ -46,7 +46,8 @@ impl Server {
         let mut server = Server {
             process: None,
             directory,
-            programs: postgres_programs().ok_or_else(|| failed("no PostgreSQL", "scripts/test installs it"))?,
+            programs: postgres_programs()
+                .ok_or_else(|| failed("PostgreSQL is not installed", "scripts/test installs it"))?,
             account,
             address: (Ipv4Addr::LOCALHOST, free_port()?).into(),
             databases: AtomicU32::new(0),
@@ -58,7 +59,7 @@ impl Server {
             .command("initdb")
             .args(["--no-sync", "--username=postgres", "--auth=scram-sha-256", "--encoding=UTF8", "--pgdata"])
             .arg(server.data())
-            // Not the order of bytes, so that whoever relies on the database's order is found out.
+            // Use a collation that differs from byte order, to expose code that relies on the database's collation.
             .args(["--locale=C.UTF-8", "--locale-provider=icu", "--icu-locale=en-US"])
             .arg(format!("--pwfile={}", password.display()))
             .output()?;
@@ -82,7 +83,7 @@ impl Server {
         command
     }
 
-    /// Starts it (again) on its port and waits until it answers.
+    /// Starts or restarts the server on its port, and waits until it accepts connections.
     pub async fn start_again(&mut self) -> io::Result<()> {
         let path = self.directory.path().join("log");
         let log = File::options().create(true).append(true).open(&path)?;
@@ -108,19 +109,19 @@ impl Server {
         }
     }
 
-    /// The number of its first process, if it runs.
+    /// Returns the process id of the postmaster, if it is running.
     pub fn process_id(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
 
-    /// Ends it at once, as a crash would: the next start recovers from its log.
+    /// Stops the server immediately, as in a crash. The next start runs WAL recovery.
     pub fn crash(&mut self) {
         self.end("-QUIT");
     }
 
     fn end(&mut self, signal: &str) {
         let Some(mut process) = self.process.take() else { return };
-        // Should it not work, the wait below says so.
+        // Ignore errors. The wait below is bounded.
         let _ = Command::new("kill").args([signal, &process.id().to_string()]).status();
         let deadline = Instant::now() + Duration::from_secs(10);
         while Instant::now() < deadline && matches!(process.try_wait(), Ok(None)) {
@@ -128,7 +129,7 @@ impl Server {
         }
     }
 
-    /// Lets it encrypt, with this certificate and key, from its next start on.
+    /// Enables TLS with the given certificate and key from the next start.
     pub fn encrypt(&mut self, certificate: &std::path::Path, key: &std::path::Path) -> io::Result<()> {
         use std::os::unix::fs::PermissionsExt as _;
         for (from, to) in [(certificate, "server.crt"), (key, "server.key")] {
@@ -143,19 +144,19 @@ impl Server {
         Ok(())
     }
 
-    /// How its superuser reaches a database.
+    /// Returns the URL of a database for the superuser.
     pub fn url(&self, database: &str) -> String {
         format!("postgres://postgres:{PASSWORD}@{}/{database}", self.address)
     }
 
-    /// A new database.
+    /// Creates a database and returns its name.
     pub async fn database(&self) -> Result<String, Box<dyn std::error::Error>> {
         let name = format!("test{}", self.databases.fetch_add(1, Ordering::Relaxed));
         self.run("postgres", &format!("CREATE DATABASE {name}")).await?;
         Ok(name)
     }
 
-    /// Runs statements there, beside Atoll.
+    /// Runs statements directly on the server.
     pub async fn run(&self, database: &str, sql: &str) -> Result<(), Box<dyn std::error::Error>> {
         let (client, connection) = tokio_postgres::connect(&self.url(database), NoTls).await?;
         let driver = tokio::spawn(connection);
@@ -165,7 +166,7 @@ impl Server {
         Ok(())
     }
 
-    /// One number out of a database.
+    /// Runs a query that returns one number.
     pub async fn number(&self, database: &str, sql: &str) -> Result<i64, Box<dyn std::error::Error>> {
         let (client, connection) = tokio_postgres::connect(&self.url(database), NoTls).await?;
         tokio::spawn(connection);

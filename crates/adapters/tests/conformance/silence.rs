@@ -1,4 +1,4 @@
-//! Servers that stand still: their connections stay open, and no answer comes.
+//! Tests with hung servers, whose connections stay open but never respond.
 
 use crate::faults::{back, made_of};
 use crate::maria::Maria;
@@ -11,20 +11,20 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// After how long a site is asked whether it is there, and how long it may take to say so.
+/// The delay before a site is probed, and the timeout of the probe.
 const OPTIONS: [(&str, &str); 2] = [("busy_check", "300ms"), ("connect_timeout", "300ms")];
 
-/// Far more than that.
+/// A timeout far longer than those.
 const SOON: Duration = Duration::from_secs(10);
 
-/// A server that stands still until this is dropped.
+/// Keeps a server process stopped until this is dropped.
 struct Still(u32);
 
 impl Still {
     fn new(process: Option<u32>) -> Result<Self, Box<dyn std::error::Error>> {
-        let still = Still(process.ok_or("the server runs")?);
+        let still = Still(process.ok_or("the server is not running")?);
         let began = Instant::now();
-        // Until one thread has taken notice of the signal, the others go on, and may begin new processes.
+        // Repeat the signal. Until one thread has handled it, the others keep running and may start new processes.
         while began.elapsed() < SOON {
             still.signal("-STOP");
             if still.processes().iter().all(|id| stands(id)) {
@@ -32,26 +32,26 @@ impl Still {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        Err("the server does not stand still".into())
+        Err("the server did not stop".into())
     }
 
-    /// The process and its children.
+    /// Returns the ids of the process and its children.
     fn processes(&self) -> Vec<String> {
         let id = self.0.to_string();
         let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
         std::iter::once(id).chain(children.split_whitespace().map(str::to_owned)).collect()
     }
 
-    /// Sends all of them a signal. Should it not arrive, the test says so.
+    /// Sends a signal to all of them. A failure is detected later by the test.
     fn signal(&self, signal: &str) {
         let _ = Command::new("kill").arg(signal).args(self.processes()).status();
     }
 }
 
-/// Whether all threads of a process are stopped, or it has ended.
+/// Returns true if all threads of a process are stopped or it has exited.
 fn stands(process: &str) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
-    // The state follows the name, which is in parentheses.
+    // The state follows the parenthesized name.
     let mut states = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
     states.all(|stat| stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with(['T', 'Z'])))
 }
@@ -62,9 +62,10 @@ impl Drop for Still {
     }
 }
 
-/// In the middle of a result, of a statement and of a commit: each ends with an error, in time, and the site is used again when it is back.
+/// Checks that a scan, a statement and a commit on a hung server each fail in time, and that the site recovers
+/// afterwards.
 async fn found_out(site: &Arc<dyn Site>, process: Option<u32>) -> TestResult {
-    // More than the two portions that a scan keeps.
+    // More data than the two pages that a scan buffers.
     let at = made_of(site, 50_000, &"x".repeat(400)).await?;
     let reader = begin(site, Isolation::ReadCommitted).await?;
     let mut scan = reader.scan(&at, everything(&at))?;
@@ -85,11 +86,11 @@ async fn found_out(site: &Arc<dyn Site>, process: Option<u32>) -> TestResult {
     };
     let (scanned, asked, committed) = tokio::join!(scanned, asking.get(&at, &second), committing.commit());
     assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
-    assert_eq!(failure::<()>(scanned), Some(ErrorKind::SiteUnavailable), "a result that is cut off is no result");
+    assert_eq!(failure::<()>(scanned), Some(ErrorKind::SiteUnavailable), "a truncated scan must fail");
     assert_eq!(failure(asked), Some(ErrorKind::SiteUnavailable));
-    let committed = committed.expect_err("nobody has answered");
+    let committed = committed.expect_err("the server did not respond");
     assert_eq!(committed.outcome(), Outcome::Indeterminate, "{committed:?}");
-    // Now it is known, or found out once more, by another pool of the site's.
+    // The failure is now either recorded or detected once more by the site's other pool.
     let began = Instant::now();
     assert_eq!(
         failure(begin(site, Isolation::ReadCommitted).await?.get(&at, &second).await),
@@ -99,7 +100,7 @@ async fn found_out(site: &Arc<dyn Site>, process: Option<u32>) -> TestResult {
 
     drop(still);
     back(site, &at).await?;
-    // Locks of what was given up go as well.
+    // The locks of abandoned transactions are released too.
     drop(asking);
     let deadline = Instant::now() + SOON;
     loop {
@@ -112,7 +113,7 @@ async fn found_out(site: &Arc<dyn Site>, process: Option<u32>) -> TestResult {
     }
 }
 
-/// A statement may take longer than that, if the site answers others.
+/// Checks that a statement may outlast the probe timeouts as long as the site responds to probes.
 async fn waited_for(site: &Arc<dyn Site>) -> TestResult {
     let at = made_of(site, 3, "x").await?;
     let holder = begin(site, Isolation::ReadCommitted).await?;

@@ -1,4 +1,4 @@
-//! Isolation, commit and rollback.
+//! Checks of isolation, commit and rollback.
 
 use crate::world::{
     LOCK_TIMEOUT, TestResult, World, account, accounts, begin, count, everything, failure, insert, key, lock, replica,
@@ -21,25 +21,26 @@ pub async fn nothing_is_seen_before_commit(world: &World) -> TestResult {
     let shared = here.participant() == there.participant();
     let other = replica(&at.table, 0, there.id());
     if shared {
-        // A branch serves every site of the participant, and its commit is one.
+        // One branch covers every site of a participant, and commits them atomically.
         writer.apply(&other, vec![insert(1, "1@x", 1)]).await?;
     }
     let reader = world.begin(Isolation::RepeatableRead).await?;
     assert_eq!(reader.get(&at, &key(1)).await?, None);
     let committed = writer.commit().await?;
-    assert_eq!(reader.get(&at, &key(1)).await?, None, "one snapshot");
+    assert_eq!(reader.get(&at, &key(1)).await?, None, "the reader keeps its snapshot");
     let reader = world.begin(Isolation::RepeatableRead).await?;
     assert!(reader.snapshot() >= committed);
     assert_eq!(reader.get(&at, &key(1)).await?, Some(account(1, "1@x", 1)));
     if shared {
         assert_eq!(reader.get(&other, &key(1)).await?, Some(account(1, "1@x", 1)));
     }
-    // Nothing comes after the end.
+    // A branch that has ended rejects further calls.
     assert!(failure(writer.apply(&at, vec![insert(2, "2@x", 1)]).await).is_some());
     Ok(())
 }
 
-/// In `ReadCommitted`, all reads of a statement are of one moment, and those of the next one of a later.
+/// Checks that under `ReadCommitted`, all reads of a statement share one snapshot, and the next statement gets a newer
+/// one.
 pub async fn one_snapshot_for_a_statement(world: &World) -> TestResult {
     let (at, other) = (world.accounts(2).await?, world.accounts(2).await?);
     let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -52,7 +53,7 @@ pub async fn one_snapshot_for_a_statement(world: &World) -> TestResult {
     assert_eq!(count(&*branch, &at, everything(&at)).await?, 3);
     assert_eq!(count(&*branch, &other, everything(&other)).await?, 3);
 
-    // It can be taken ahead of the first read.
+    // The snapshot can be taken before the first read.
     for &isolation in world.snapshot_levels() {
         let branch = world.begin(isolation).await?;
         branch.take_snapshot().await?;
@@ -105,15 +106,15 @@ pub async fn dropping_rolls_back(world: &World) -> TestResult {
     set(&*dropped, &at, 1, 0).await?;
     let began = Instant::now();
     drop(dropped);
-    assert!(began.elapsed() < Duration::from_millis(50), "without blocking");
-    // Its locks are free, in a moment.
+    assert!(began.elapsed() < Duration::from_millis(50), "dropping a branch must not block");
+    // Its locks are released shortly afterwards.
     let patient = world.here().begin(BranchOptions::default()).await?;
     patient.apply(&at, vec![insert(8, "8@x", 2)]).await?;
     set(&*patient, &at, 1, 5).await?;
     patient.commit().await?;
     assert_eq!(world.rows(&at).await?, [account(1, "1@x", 5), account(8, "8@x", 2)]);
 
-    // Also while it waits for a lock.
+    // The same holds for a branch that is waiting for a lock.
     let holder = world.begin(Isolation::ReadCommitted).await?;
     lock(&*holder, &at, 1).await?;
     let waiting = world.here().begin(BranchOptions::default()).await?;
@@ -123,14 +124,14 @@ pub async fn dropping_rolls_back(world: &World) -> TestResult {
     drop(waiting);
     let next = world.here().begin(BranchOptions::default()).await?;
     let taken = tokio::time::timeout(Duration::from_secs(5), next.apply(&at, vec![insert(9, "9@x", 2)])).await;
-    taken.map_err(|_| "the given up branch still holds its locks")??;
+    taken.map_err(|_| "the dropped branch still holds its locks")??;
     Ok(())
 }
 
-/// Another task may roll a branch back at any step of a call.
+/// Checks that another task can roll a branch back at any step of a call.
 pub async fn nothing_follows_a_rollback(world: &World) -> TestResult {
     for steps in 1..8 {
-        // With a new table, statements have to be prepared first.
+        // Use a new table, so that statements have to be prepared first.
         let (at, branch) = (world.accounts(0).await?, world.begin(Isolation::ReadCommitted).await?);
         let mut call = pin!(maybe_done(branch.apply(&at, vec![insert(1, "1@x", 1)])));
         for _ in 0..steps {
@@ -140,7 +141,7 @@ pub async fn nothing_follows_a_rollback(world: &World) -> TestResult {
         branch.rollback();
         call.await;
         assert_eq!(world.rows(&at).await?, Vec::<Row>::new(), "after {steps} steps");
-        // Nor has it kept a lock.
+        // The branch holds no locks either.
         world.here().begin(BranchOptions::default()).await?.apply(&at, vec![insert(1, "1@x", 2)]).await?;
     }
     Ok(())
@@ -173,7 +174,7 @@ pub async fn lost_updates(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Write skew is refused by `Serializable` alone: when it is committed, or because what was read is locked.
+/// Checks that only `Serializable` prevents write skew, either by validation at commit or by read locks.
 pub async fn write_skew(world: &World) -> TestResult {
     for (isolation, passes) in [(Isolation::RepeatableRead, true), (Isolation::Serializable, false)] {
         let at = world.accounts(2).await?;
@@ -202,7 +203,7 @@ pub async fn write_skew(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Where `Serializable` locks what it reads, nobody changes it, nor brings what would have been read.
+/// Checks that where `Serializable` locks its reads, other transactions cannot update those rows or insert phantoms.
 pub async fn what_is_read_is_locked(world: &World) -> TestResult {
     if world.traits.optimistic {
         return Ok(());
@@ -217,7 +218,7 @@ pub async fn what_is_read_is_locked(world: &World) -> TestResult {
     assert_eq!(count(&*reader, &at, everything(&at)).await?, 3);
     reader.commit().await?;
     world.write(&at, vec![insert(4, "4@x", 1)]).await?;
-    // What has changed since the snapshot was taken is not read, in whatever way.
+    // Every kind of read fails on a row that has changed since the snapshot.
     for way in 0..4 {
         let reader = world.begin(Isolation::Serializable).await?;
         reader.take_snapshot().await?;
@@ -282,14 +283,14 @@ pub async fn savepoints(world: &World) -> TestResult {
         let start = branch.savepoint();
         branch.apply(&at, vec![insert(6, "6@x", 1)]).await?;
         branch.rollback_to(start);
-        assert!(!branch.has_writes(), "nothing is left to be committed");
+        assert!(!branch.has_writes(), "all writes were rolled back");
         branch.commit().await?;
         assert_eq!(world.rows(&at).await?.len(), 3);
     }
     Ok(())
 }
 
-/// After a failed call only a rollback helps; never is a part of it committed.
+/// Checks that a failed call requires a rollback and is never partially committed.
 pub async fn failed_calls(world: &World) -> TestResult {
     let at = world.accounts(2).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -306,10 +307,10 @@ pub async fn failed_calls(world: &World) -> TestResult {
     branch.apply(&at, vec![insert(7, "7@x", 1)]).await?;
     let clash = branch.apply(&at, vec![insert(8, "8@x", 1), insert(9, "1@x", 1)]).await;
     assert_eq!(failure(clash), Some(ErrorKind::UniqueViolation));
-    // What the engine makes of the rest is its own business, if only it tells.
+    // The engine may commit the earlier calls or not, but must report which it did.
     let committed = branch.commit().await.is_ok();
     let left = world.rows(&at).await?;
-    assert!(!ids(&left).contains(&Value::Int4(8)), "a part of a call");
+    assert!(!ids(&left).contains(&Value::Int4(8)), "part of a failed call was committed");
     assert_eq!(ids(&left).contains(&Value::Int4(7)), committed);
 
     let holder = world.begin(Isolation::ReadCommitted).await?;
@@ -331,7 +332,7 @@ pub async fn statistics(world: &World) -> TestResult {
     world.write(&at, (0..500).map(|i| insert(i, &format!("{i}"), 0)).collect()).await?;
     world.analyze(&at).await?;
     let deadline = Instant::now() + Duration::from_secs(10);
-    // Approximate, and asked for in the background.
+    // Statistics are approximate and are fetched in the background.
     loop {
         let found = world.here().statistics(at.fragment);
         if found.rows == 500 && found.bytes > 0 {
@@ -343,7 +344,7 @@ pub async fn statistics(world: &World) -> TestResult {
     let before = world.here().statistics(at.fragment).modifications;
     world.write(&at, vec![insert(-1, "-1", 0)]).await?;
     assert!(world.here().statistics(at.fragment).modifications > before);
-    // A copy that nobody has made.
+    // A replica that does not exist has no rows.
     let unknown = begin(world.here(), Isolation::ReadCommitted).await?;
     drop(unknown);
     assert_eq!(world.here().statistics(accounts().fragments[0].id).rows, 0);

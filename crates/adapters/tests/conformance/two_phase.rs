@@ -1,4 +1,4 @@
-//! Commit in two phases.
+//! Checks of two-phase commit.
 
 use crate::world::{LOCK_TIMEOUT, TestResult, World, account, begin, failure, insert, key, lock, set};
 use atoll_model::ErrorKind;
@@ -20,7 +20,10 @@ pub async fn prepared_and_finished(world: &World) -> TestResult {
         let branch = world.begin(Isolation::ReadCommitted).await?;
         branch.apply(&at, vec![insert(id, &format!("{id}@x"), 1)]).await?;
         branch.prepare(gid).await?;
-        assert!(failure(branch.apply(&at, vec![insert(9, "9@x", 1)]).await).is_some(), "its part is over");
+        assert!(
+            failure(branch.apply(&at, vec![insert(9, "9@x", 1)]).await).is_some(),
+            "a prepared branch accepts no further calls"
+        );
         branch.rollback();
     }
     assert_eq!(world.rows(&at).await?.len(), 2);
@@ -28,18 +31,18 @@ pub async fn prepared_and_finished(world: &World) -> TestResult {
     assert_eq!(site.finish(&keep, true).await?, Finished::Now);
     assert_eq!(site.finish(&undo, false).await?, Finished::Now);
     assert!(site.in_doubt().await?.is_empty());
-    // Asking again does no harm.
+    // Finishing is idempotent.
     assert_eq!(site.finish(&keep, true).await?, Finished::Missing);
     assert_eq!(site.finish(&undo, false).await?, Finished::Missing);
     assert_eq!(world.rows(&at).await?[2], account(3, "3@x", 1));
 
-    // A branch that has failed is not prepared.
+    // A failed branch cannot be prepared.
     let branch = world.begin(Isolation::ReadCommitted).await?;
     branch.apply(&at, vec![insert(5, "5@x", 1)]).await?;
     assert!(branch.apply(&at, vec![insert(6, "1@x", 1)]).await.is_err());
     assert!(branch.prepare(&keep).await.is_err());
     assert!(site.in_doubt().await?.is_empty());
-    // Two do not share a name.
+    // Two prepared transactions cannot share a name.
     let (a, b) = (world.begin(Isolation::ReadCommitted).await?, world.begin(Isolation::ReadCommitted).await?);
     a.apply(&at, vec![insert(7, "7@x", 1)]).await?;
     b.apply(&at, vec![insert(8, "8@x", 1)]).await?;
@@ -50,7 +53,7 @@ pub async fn prepared_and_finished(world: &World) -> TestResult {
     Ok(())
 }
 
-/// What a prepared branch has locked stays locked until it is finished, also if it has written nothing.
+/// Checks that a prepared branch keeps its locks until it is finished, even if it has written nothing.
 pub async fn locks_stay(world: &World) -> TestResult {
     if !world.traits.prepares {
         return Ok(());
@@ -69,7 +72,7 @@ pub async fn locks_stay(world: &World) -> TestResult {
     set(&*other, &at, 1, 3).await?;
     other.commit().await?;
 
-    // One that has got none of the locks that it wanted either says that it has none, or can be prepared.
+    // A branch that got none of its requested locks must either report that it has none or be preparable.
     let holder = world.begin(Isolation::ReadCommitted).await?;
     lock(&*holder, &at, 1).await?;
     let empty = world.begin(Isolation::ReadCommitted).await?;
@@ -82,7 +85,7 @@ pub async fn locks_stay(world: &World) -> TestResult {
     empty.rollback();
     holder.rollback();
 
-    // One that has neither read nor written has nothing to keep.
+    // A branch that has neither locked nor written leaves no prepared transaction behind.
     let idle = begin(world.here(), Isolation::ReadCommitted).await?;
     assert!(idle.get(&at, &key(1)).await?.is_some());
     idle.prepare(&gid).await?;

@@ -1,4 +1,5 @@
-//! Queries with window functions: partitions and orders of texts that collations, padding and drivers take for something else.
+//! Checks of window functions that partition and sort by strings that collations, padding and drivers tend to
+//! mishandle.
 
 use crate::queries::{NASTY, answers, ask, ask_sorted, int, of, sorted, texts_table, up, values};
 use crate::world::{TestResult, World};
@@ -18,7 +19,8 @@ fn of_window(
     window(WindowFunction::Aggregate(function, argument.map(Box::new)), partition, order)
 }
 
-/// What the answer has for each row of the table of texts: of which the id, the text, and how many texts are smaller are told.
+/// Builds the expected result for the table of strings. `row` gets each row's id, its string, and the number of smaller
+/// strings.
 fn expected(row: impl Fn(i32, Option<(&str, i64)>) -> Row) -> Vec<Row> {
     let mut texts = NASTY.to_vec();
     texts.sort_unstable();
@@ -72,7 +74,7 @@ pub async fn aggregates(world: &World) -> TestResult {
         of_window(Aggregate::Count, Some(of(&at, 1)), vec![of(&at, 1)], vec![]),
         of_window(Aggregate::Sum, Some(of(&at, 0)), vec![of(&at, 1)], vec![]),
         of_window(Aggregate::Max, Some(of(&at, 0)), vec![], vec![]),
-        // Up to the last peer.
+        // The default frame ends at the last peer row.
         SiteExpr::Arithmetic(Arithmetic::Add, Box::new(counted), Box::new(more), SqlType::Int8),
     ];
     let got = ask_sorted(world, values(&at, exprs)).await?;

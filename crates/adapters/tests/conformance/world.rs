@@ -1,4 +1,4 @@
-//! What the suite needs: two sites of an engine, tables with copies there, rows.
+//! The suite's fixture: two sites of one engine, and helpers for tables and rows.
 
 use crate::faults::Outcomes;
 use crate::maria::Maria;
@@ -29,35 +29,35 @@ use tokio::sync::watch;
 
 pub type TestResult = std::result::Result<(), Box<dyn std::error::Error>>;
 
-/// How long the suite's branches wait for locks.
+/// The lock timeout of the suite's branches.
 pub const LOCK_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// What the port leaves to engines.
+/// The behavior that the `Site` contract leaves to the engine.
 #[derive(Clone, Copy)]
 pub struct Traits {
-    /// Prepared branches are to be had.
+    /// True if branches can be prepared.
     pub prepares: bool,
-    /// `Serializable` reads a snapshot and is validated, instead of locking what it reads.
+    /// True if `Serializable` reads a snapshot and validates it, instead of locking its reads.
     pub optimistic: bool,
-    /// What a definition drops has no more say at once; otherwise, from the commit on.
+    /// True if a dropped index stops being enforced immediately, not only at commit.
     pub drops_at_once: bool,
-    /// NaN and infinity can be stored.
+    /// True if NaN and infinity can be stored.
     pub special_floats: bool,
 }
 
 const EMBEDDED: Traits = Traits { prepares: true, optimistic: true, drops_at_once: true, special_floats: true };
 
-/// An embedded engine, and where it has its files.
+/// Creates an embedded engine in a temporary directory.
 pub fn engine() -> Outcomes<(Arc<EmbeddedEngine>, TempDir)> {
     let dir = tempfile::tempdir()?;
     let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
     Ok((EmbeddedEngine::new(Arc::new(store), ParticipantId(1), 16 << 20)?, dir))
 }
 
-/// What the sites run on.
+/// The storage behind the sites.
 enum Backend {
     Store,
-    /// A store at another node, which listens until this is dropped.
+    /// A store on another node, which listens until this is dropped.
     Node {
         _listening: Option<Listening>,
     },
@@ -65,15 +65,15 @@ enum Backend {
     Maria(Maria),
 }
 
-/// Two empty sites of an engine.
+/// Two empty sites of one engine.
 pub struct World {
     pub sites: [Arc<dyn Site>; 2],
-    /// What the engine is like, where engines differ.
+    /// The engine-specific behavior.
     pub traits: Traits,
     server: Backend,
-    /// The sites' databases, if they are such.
+    /// The names of the sites' external databases, if any.
     databases: Vec<String>,
-    // Removed when the suite is done.
+    // Removed when the fixture is dropped.
     _dir: Option<TempDir>,
 }
 
@@ -84,7 +84,7 @@ impl World {
         Ok(World { sites, traits: EMBEDDED, server: Backend::Store, databases: vec![], _dir: Some(dir) })
     }
 
-    /// The same, of another node. `listen` has it answer somewhere, and gives the way there.
+    /// Creates embedded sites on another node. `listen` serves its handlers and returns the transport that reaches it.
     pub async fn remote(
         listen: impl AsyncFnOnce(Answerers) -> Outcomes<There>,
     ) -> std::result::Result<Self, Box<dyn std::error::Error>> {
@@ -127,13 +127,13 @@ impl World {
         Ok(World { sites, traits, server: Backend::Maria(server), databases, _dir: None })
     }
 
-    /// Isolation levels that read a snapshot.
+    /// Returns the isolation levels that read a snapshot.
     pub fn snapshot_levels(&self) -> &'static [Isolation] {
         let all = &[Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
         if self.traits.optimistic { all } else { &all[..2] }
     }
 
-    /// Lets the server of the first site count rows.
+    /// Updates the statistics on the first site's server.
     pub async fn analyze(&self, at: &Replica) -> TestResult {
         match &self.server {
             Backend::Store | Backend::Node { .. } => Ok(()),
@@ -142,7 +142,7 @@ impl World {
         }
     }
 
-    /// The site that most checks are about.
+    /// Returns the first site, which most checks use.
     pub fn here(&self) -> &Arc<dyn Site> {
         &self.sites[0]
     }
@@ -151,7 +151,7 @@ impl World {
         begin(self.here(), isolation).await
     }
 
-    /// Makes the copies of a table's fragments at the first site.
+    /// Creates replicas of a table's fragments at the first site, and returns the first one.
     pub async fn create(&self, table: &Arc<Table>) -> Result<Replica> {
         let branch = self.begin(Isolation::ReadCommitted).await?;
         for at in 0..table.fragments.len() {
@@ -161,37 +161,37 @@ impl World {
         Ok(replica(table, 0, self.here().id()))
     }
 
-    /// The usual table with so many rows.
+    /// Creates the `accounts` table with the given number of rows.
     pub async fn accounts(&self, rows: i32) -> Result<Replica> {
         let at = self.create(&accounts()).await?;
         self.write(&at, (1..=rows).map(|i| RowChange::Insert(account(i, &format!("{i}@x"), 100))).collect()).await?;
         Ok(at)
     }
 
-    /// A transaction of one write.
+    /// Applies changes in their own transaction.
     pub async fn write(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
         let branch = self.begin(Isolation::ReadCommitted).await?;
         branch.apply(at, changes).await?;
         branch.commit().await.map(|_| ())
     }
 
-    /// What is committed, in the order of the key.
+    /// Returns the committed rows in key order.
     pub async fn rows(&self, at: &Replica) -> Result<Vec<Row>> {
         rows(&*self.begin(Isolation::ReadCommitted).await?, at, everything(at)).await
     }
 }
 
-/// No node was ever lost.
+/// Returns an incarnation state in which none has ended.
 pub fn all_go_on() -> watch::Receiver<Runs> {
     watch::channel(Runs::default()).1
 }
 
-/// A PostgreSQL site.
+/// Opens a PostgreSQL site.
 pub fn postgres(id: u32, url: &str, options: &[(&str, &str)]) -> Result<Arc<dyn Site>> {
     Ok(PostgresSite::open(&definition(SiteEngine::Postgres, id, url, options), ParticipantId(id), None)?)
 }
 
-/// A MySQL site.
+/// Opens a MySQL site.
 pub fn mysql(id: u32, url: &str, options: &[(&str, &str)]) -> Result<Arc<dyn Site>> {
     Ok(MysqlSite::open(&definition(SiteEngine::Mysql, id, url, options), ParticipantId(id), None)?)
 }
@@ -238,7 +238,7 @@ pub fn index(id: u16, name: &str, columns: &[u16], unique: bool) -> Index {
     }
 }
 
-/// A table whose key are its first columns.
+/// Builds a table whose key consists of its first `key` columns.
 pub fn table(name: &str, columns: Vec<Column>, key: usize, indexes: Vec<Index>) -> Table {
     Table {
         id: RelationId(fresh_id()),
@@ -273,7 +273,7 @@ pub fn fragment(name: &str, bounds: FragmentBounds) -> Fragment {
     }
 }
 
-/// `accounts (id int primary key, email text unique, balance bigint)`
+/// Builds `accounts (id int primary key, email text unique, balance bigint)`.
 pub fn accounts() -> Arc<Table> {
     let columns = vec![
         column(1, "id", SqlType::Int4, true),
@@ -283,7 +283,7 @@ pub fn accounts() -> Arc<Table> {
     Arc::new(table("accounts", columns, 1, vec![index(1, "accounts_email_key", &[2], true)]))
 }
 
-/// The same in two fragments by `id`, so that `email` is unique over fragments and not within one.
+/// Like `accounts`, but in two fragments by `id`, so that the uniqueness of `email` spans fragments.
 pub fn fragmented() -> Arc<Table> {
     let mut table = (*accounts()).clone();
     table.fragmentation = Fragmentation::Hash(vec![ColumnId(1)]);
@@ -312,7 +312,7 @@ pub fn update(old: Row, new: Row) -> RowChange {
     RowChange::Update { old, new }
 }
 
-/// A scan of all columns.
+/// Returns a request to scan all rows and columns.
 pub fn everything(at: &Replica) -> ScanRequest {
     ScanRequest {
         columns: (0..at.table.columns.len()).collect(),
@@ -324,7 +324,7 @@ pub fn everything(at: &Replica) -> ScanRequest {
     }
 }
 
-/// The rows of a scan of all columns.
+/// Runs a scan and returns its rows.
 pub async fn rows(branch: &dyn Branch, at: &Replica, request: ScanRequest) -> Result<Vec<Row>> {
     let columns = request.columns.clone();
     let batches: Vec<_> = branch.scan(at, request)?.try_collect().await?;
@@ -342,7 +342,7 @@ pub async fn rows(branch: &dyn Branch, at: &Replica, request: ScanRequest) -> Re
     Ok(rows)
 }
 
-/// The number of rows of a scan.
+/// Runs a scan and returns its row count.
 pub async fn count(branch: &dyn Branch, at: &Replica, request: ScanRequest) -> Result<usize> {
     let batches: Vec<_> = branch.scan(at, request)?.try_collect().await?;
     Ok(batches.iter().map(|batch| batch.num_rows()).sum())
@@ -350,10 +350,10 @@ pub async fn count(branch: &dyn Branch, at: &Replica, request: ScanRequest) -> R
 
 pub async fn lock(branch: &dyn Branch, at: &Replica, id: i32) -> Result<LockedRow> {
     let mut locked = branch.lock(at, &[key(id)], LockMode::Exclusive, LockWait::Wait).await?;
-    locked.pop().ok_or_else(|| Error::internal("no answer for a key"))
+    locked.pop().ok_or_else(|| Error::internal("lock returned no result for the key"))
 }
 
-/// Locks and sets the balance.
+/// Locks an account and sets its balance.
 pub async fn set(branch: &dyn Branch, at: &Replica, id: i32, balance: i64) -> Result<()> {
     let old = lock(branch, at, id).await?.row.ok_or_else(|| Error::internal("no such row"))?;
     let mut new = old.clone();
@@ -361,7 +361,7 @@ pub async fn set(branch: &dyn Branch, at: &Replica, id: i32, balance: i64) -> Re
     branch.apply(at, vec![update(old, new)]).await
 }
 
-/// The kind of failure, if it is one.
+/// Returns the error kind, or `None` on success.
 pub fn failure<T>(outcome: Result<T>) -> Option<ErrorKind> {
     outcome.map_err(|e| e.kind()).err()
 }

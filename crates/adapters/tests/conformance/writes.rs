@@ -1,4 +1,4 @@
-//! Writing rows.
+//! Checks of writing rows.
 
 use crate::world::{TestResult, World, account, column, failure, insert, key, lock, table, text, update};
 use atoll_model::{ErrorKind, SqlType, Value};
@@ -27,23 +27,23 @@ pub async fn uniqueness(world: &World) -> TestResult {
         let message = format!("duplicate key value violates unique constraint \"{constraint}\"");
         assert_eq!(clash.message(), message);
     }
-    // As one of very many rows.
+    // The duplicate is one row of a bulk insert.
     let branch = world.begin(Isolation::ReadCommitted).await?;
     let many = (10..3000).map(|i| insert(i, &format!("{}@x", if i == 1500 { 2 } else { i }), 0)).collect();
     let clash = branch.apply(&at, many).await.expect_err("the value exists");
     assert_eq!((clash.kind(), clash.constraint_name()), (ErrorKind::UniqueViolation, Some("accounts_email_key")));
     assert_eq!(clash.detail_text(), Some("Key (email)=(2@x) already exists."));
     branch.rollback();
-    // NULLs are not the same.
+    // NULLs do not conflict with each other.
     let none = |id| RowChange::Insert(vec![Value::Int4(id), Value::Null, Value::Null]);
     world.write(&at, vec![none(10), none(11)]).await?;
-    // Twice in one call.
+    // The duplicate is within one call.
     let twice = world.write(&at, vec![insert(12, "new", 0), insert(13, "new", 0)]).await;
     assert_eq!(failure(twice), Some(ErrorKind::UniqueViolation));
     Ok(())
 }
 
-/// A row that the site itself computes anew.
+/// Checks single-row updates that the site computes itself.
 pub async fn changed_in_place(world: &World) -> TestResult {
     let at = world.accounts(3).await?;
     let balance = || Box::new(SiteExpr::Column { source: 0, position: 2, ty: SqlType::Int8 });
@@ -62,7 +62,7 @@ pub async fn changed_in_place(world: &World) -> TestResult {
     assert!(branch.has_writes() && branch.has_locks());
     assert_eq!(branch.get(&at, &key(1)).await?, Some(account(1, "1@x", -210)));
 
-    // Whoever comes later waits for the row.
+    // A concurrent update waits for the row lock.
     let other = world.begin(Isolation::ReadCommitted).await?;
     let waited = other.update_row(&at, &key(1), &by(Arithmetic::Add, 5)).await;
     assert_eq!(failure(waited), Some(ErrorKind::LockTimeout));
@@ -75,7 +75,7 @@ pub async fn changed_in_place(world: &World) -> TestResult {
     let rows = [account(1, "1@x", -210), account(2, "2@x", 99), account(3, "3@x", 100)];
     assert_eq!(world.rows(&at).await?, rows);
 
-    // What was committed in the meantime is not undone; in the stricter levels the later one fails.
+    // A concurrent commit is never overwritten. At the stricter isolation levels, the later update fails.
     let late = world.begin(Isolation::RepeatableRead).await?;
     assert!(late.get(&at, &key(3)).await?.is_some());
     let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -86,7 +86,7 @@ pub async fn changed_in_place(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Uniqueness holds after a call, not within it.
+/// Checks that uniqueness is enforced at the end of a call, not for each row.
 pub async fn exchanged_values(world: &World) -> TestResult {
     let at = world.accounts(4).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;
@@ -97,7 +97,7 @@ pub async fn exchanged_values(world: &World) -> TestResult {
         .apply(
             &at,
             vec![
-                // Two exchange their addresses, two their keys, and a third change has nothing to do with it.
+                // Two rows swap their emails, and two swap their keys. One of them also changes an unrelated column.
                 update(row(1, "1@x"), row(1, "2@x")),
                 update(row(2, "2@x"), row(2, "1@x")),
                 update(row(3, "3@x"), row(4, "3@x")),
@@ -158,7 +158,7 @@ pub async fn what_goes_before_what_comes(world: &World) -> TestResult {
     Ok(())
 }
 
-/// A row deleted and brought again by one transaction.
+/// Checks that a transaction can delete a row and insert it again.
 pub async fn rows_that_are_gone(world: &World) -> TestResult {
     let at = world.accounts(1).await?;
     let branch = world.begin(Isolation::ReadCommitted).await?;

@@ -1,4 +1,4 @@
-//! Nodes with certificates that are not theirs, not of the cluster, not valid any more, or not there.
+//! Tests with certificates that belong to another node or authority, have expired, or are missing.
 
 use crate::world::{ANSWERING, ASKING, CLUSTER, HOUR, SOON, TestResult, echo, listening, options, sites, soon, tls};
 use atoll_adapters::transport::certificates::Authority;
@@ -12,7 +12,7 @@ async fn node(tls: PeerTls) -> TestResult<Listening> {
     listening(echo(), Options { tls: Some(tls), ..options(ANSWERING) }).await
 }
 
-/// Asks as a node that has just started.
+/// Sends a request from a new transport, so that it opens a new connection.
 async fn ask(node: &Listening, as_node: NodeId, tls: Option<PeerTls>) -> Result<Bytes, Failure> {
     let connect_within = if tls.is_some() { SOON } else { Duration::from_millis(200) };
     let transport = GrpcTransport::new(Options { tls, connect_within, ..options(as_node) });
@@ -31,12 +31,12 @@ fn unreached(answer: Result<Bytes, Failure>, why: &str) -> TestResult {
 async fn of_another_authority() -> TestResult {
     let (ours, theirs) = (Authority::new(HOUR)?, Authority::new(HOUR)?);
     let node = node(tls(&ours, ANSWERING)?).await?;
-    unreached(ask(&node, ASKING, Some(tls(&theirs, ASKING)?)).await, "presents a certificate that is not of")?;
-    // One that trusts ours, but was not made by it, is told so by the other side.
+    unreached(ask(&node, ASKING, Some(tls(&theirs, ASKING)?)).await, "presented a certificate that was not issued by")?;
+    // A client that trusts the server's authority but has a foreign certificate is rejected by the server.
     let foreign = theirs.issue(ASKING, &[], HOUR)?;
     let both = [ours.certificate(), theirs.certificate()].concat();
     let foreign = PeerTls::from_pem(both.as_bytes(), foreign.certificate.as_bytes(), foreign.key.as_bytes())?;
-    unreached(ask(&node, ASKING, Some(foreign)).await, "refuses this node's certificate, which is not of")?;
+    unreached(ask(&node, ASKING, Some(foreign)).await, "rejected this node's certificate, which was not issued by")?;
     assert_eq!(ask(&node, ASKING, Some(tls(&ours, ASKING)?)).await?, "!");
     Ok(())
 }
@@ -71,8 +71,8 @@ async fn expired() -> TestResult {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    soon("the certificate's end", expires).await?;
-    unreached(ask(&node, ASKING, Some(short)).await, "refuses this node's certificate, which has expired")?;
+    soon("certificate expiry", expires).await?;
+    unreached(ask(&node, ASKING, Some(short)).await, "rejected this node's certificate, which has expired")?;
     assert_eq!(
         pem().map(drop).map_err(|error| error.to_string()),
         Err("the node's certificate: has expired".to_owned())
@@ -84,9 +84,9 @@ async fn expired() -> TestResult {
 #[tokio::test]
 async fn missing() -> TestResult {
     let authority = Authority::new(HOUR)?;
-    unreached(ask(&node(tls(&authority, ANSWERING)?).await?, ASKING, None).await, "expects TLS")?;
+    unreached(ask(&node(tls(&authority, ANSWERING)?).await?, ASKING, None).await, "may require TLS")?;
     let plain = listening(echo(), options(ANSWERING)).await?;
-    unreached(ask(&plain, ASKING, Some(tls(&authority, ASKING)?)).await, "does not speak TLS")?;
+    unreached(ask(&plain, ASKING, Some(tls(&authority, ASKING)?)).await, "does not use TLS")?;
     let everywhere = listen("0.0.0.0:0".parse()?, sites(echo()), options(ANSWERING));
     let refused =
         everywhere.await.map(drop).map_err(|error| (error.kind(), error.hint_text().unwrap_or_default().to_owned()));

@@ -1,4 +1,4 @@
-//! Conversations: order, ends of every kind, and readers that are slow.
+//! Checks of streams: ordering, every way of ending, and slow readers.
 
 use crate::world::{TestResult, World, holding, soon};
 use atoll_model::{Error, ErrorKind};
@@ -9,24 +9,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc;
 
-/// Messages of different lengths, so that none could be taken for another.
+/// Builds a numbered message. The lengths vary, so that messages cannot be confused.
 fn message(number: usize) -> Bytes {
     format!("{number}{}", " ".repeat(number * 7919 % 20_000)).into()
 }
 
-/// The next message, where one has to come.
+/// Returns the next message, and fails if the stream ends instead.
 async fn next(incoming: &mut Incoming) -> TestResult<Bytes> {
-    Ok(soon("a message", incoming.next()).await?.ok_or("the end instead of a message")??)
+    Ok(soon("a message", incoming.next()).await?.ok_or("the stream ended instead of delivering a message")??)
 }
 
-/// Everything that comes, and the error at its end.
+/// Returns all remaining messages and the final error, if any.
 async fn rest(incoming: &mut Incoming) -> TestResult<(Vec<Bytes>, Option<Error>)> {
     let mut messages = vec![];
-    while let Some(message) = soon("the end", incoming.next()).await? {
+    while let Some(message) = soon("end of stream", incoming.next()).await? {
         match message {
             Ok(message) => messages.push(message),
             Err(error) => {
-                assert!(soon("the end", incoming.next()).await?.is_none(), "something comes after the error");
+                assert!(soon("end of stream", incoming.next()).await?.is_none(), "the stream continued after an error");
                 return Ok((messages, Some(error)));
             }
         }
@@ -98,11 +98,11 @@ pub async fn ended_by_the_answerer(world: &World) -> TestResult {
 
 pub async fn errors_as_they_were(world: &World) -> TestResult {
     let error = || Error::new(ErrorKind::Deadlock, "no way").detail("d").hint("h");
-    // The answerer sends back the error with which the asker ended.
+    // The handler sends back the error with which the client ended the stream.
     let node = holding(|opening, mut conversation| async move {
         conversation.outgoing.send(opening).await?;
         let heard = conversation.incoming.next().await;
-        heard.unwrap_or_else(|| Err(Error::internal("an end without its error"))).map(drop)
+        heard.unwrap_or_else(|| Err(Error::internal("the stream ended without the expected error"))).map(drop)
     });
     let node = world.listen(node).await?;
     let mut conversation = world.converse(&node, "before").await?;
@@ -114,13 +114,13 @@ pub async fn errors_as_they_were(world: &World) -> TestResult {
 }
 
 pub async fn panics(world: &World) -> TestResult {
-    let node = world.listen(holding(|_, _| async { panic!("as the test wants it") })).await?;
+    let node = world.listen(holding(|_, _| async { panic!("deliberate panic in a test") })).await?;
     let (_, error) = rest(&mut world.converse(&node, "").await?.incoming).await?;
-    assert_eq!(error.ok_or("an end in order")?.kind(), ErrorKind::Internal);
+    assert_eq!(error.ok_or("the stream ended without an error")?.kind(), ErrorKind::Internal);
     Ok(())
 }
 
-/// An answerer that reports what it has heard, and then that nobody listens to it any more.
+/// Starts a handler that reports each message, the end of its input, and the closing of its output.
 async fn reporting(world: &World) -> TestResult<(String, mpsc::UnboundedReceiver<String>)> {
     let (report, reports) = mpsc::unbounded_channel();
     let node = holding(move |_, mut conversation| {
@@ -170,7 +170,7 @@ pub async fn one_way(world: &World) -> TestResult {
     reported(&mut reports, "closed").await
 }
 
-/// A scan that is given up: its site has to hear of it, though it only talks.
+/// Checks that a handler that only sends, as for a scan, notices when the client drops the stream.
 pub async fn only_listening(world: &World) -> TestResult {
     let (report, mut reports) = mpsc::unbounded_channel();
     let node = holding(move |_, conversation| {
@@ -203,7 +203,7 @@ pub async fn large_messages(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Conversations whose messages nobody reads. They hold up those who send them, and nobody else on the same way.
+/// Checks that unread streams block their own senders but not other streams on the same connection.
 pub async fn slow_readers(world: &World) -> TestResult {
     const MESSAGES: usize = 200;
     const LENGTH: usize = 64 << 10;
@@ -230,8 +230,8 @@ pub async fn slow_readers(world: &World) -> TestResult {
         assert_eq!(next(&mut other.incoming).await?, "quick");
         assert_eq!(next(&mut other.incoming).await?, message(number));
     }
-    assert!(sent.load(Ordering::Relaxed) < slow.len() * MESSAGES / 2, "nothing holds the senders up");
-    // What was held up is all there.
+    assert!(sent.load(Ordering::Relaxed) < slow.len() * MESSAGES / 2, "the senders were not throttled");
+    // No blocked message is lost.
     let mut one = slow.swap_remove(0);
     drop(slow);
     for number in 0..MESSAGES {
@@ -267,6 +267,6 @@ pub async fn killed(world: &World) -> TestResult {
     assert_eq!(next(&mut conversation.incoming).await?, "there");
     world.kill(&node);
     let (_, error) = rest(&mut conversation.incoming).await?;
-    assert_eq!(error.ok_or("an end in order")?.kind(), ErrorKind::SiteUnavailable);
+    assert_eq!(error.ok_or("the stream ended without an error")?.kind(), ErrorKind::SiteUnavailable);
     soon("closed", conversation.outgoing.closed()).await
 }

@@ -1,4 +1,4 @@
-//! How ways around a cut come and go. That messages arrive on them as on any other way is shown by the suite.
+//! Tests of how detours are established and removed. The conformance suite checks message delivery over them.
 
 use crate::world::{ANSWERING, ASKING, BETWEEN, SOON, TestResult, answering, found, heartbeats, passing_on, soon};
 use atoll_adapters::transport::detour::Detours;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Three nodes that reach each other, and have heard so. Each says at [`Service::Sites`] who has asked.
+/// Starts three nodes that have reached each other. Each responds on [`Service::Sites`] with the sender's id.
 async fn three() -> TestResult<(Network, Detours)> {
     let network = Network::default();
     let node = |id: NodeId, address: &str| {
@@ -34,7 +34,7 @@ async fn is_direct(detours: &Detours, address: &str) -> TestResult {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    soon("the direct way", ending).await
+    soon("direct route", ending).await
 }
 
 #[tokio::test]
@@ -42,11 +42,11 @@ async fn a_detour_lasts_as_long_as_the_cut() -> TestResult {
     let (network, asking) = three().await?;
     assert_eq!(asking.ask("answering", Service::Sites, Bytes::new(), SOON).await?, "1");
     assert_eq!(asking.to("answering"), None);
-    // One direction is enough: no answer comes back.
+    // Cutting one direction suffices, because no response returns.
     network.cut("answering", "asking");
     found(&asking, "answering").await?;
     assert_eq!(asking.to("answering").as_deref(), Some("between"));
-    // The one who is asked hears who it was, not who has passed it on.
+    // The destination sees the original sender, not the relay.
     assert_eq!(asking.ask("answering", Service::Sites, Bytes::new(), SOON).await?, "1");
     network.heal();
     is_direct(&asking, "answering").await?;
@@ -79,7 +79,7 @@ async fn another_one_is_found_when_whoever_is_between_is_lost() -> TestResult {
     found(&asking, "answering").await?;
     network.kill("between");
     let answer = asking.ask("answering", Service::Sites, Bytes::new(), SOON).await;
-    // That says nothing about the node that was meant.
+    // The relay's failure must not be reported as a refusal by the destination.
     assert!(matches!(answer, Err(Failure::Unreached(_))), "{answer:?}");
     let fourth = Detours::around(network.of(NodeId(4), "fourth"));
     network.listen("fourth", passing_on(&fourth, heartbeats()));

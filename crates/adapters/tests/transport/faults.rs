@@ -1,4 +1,4 @@
-//! What only a real network has: nodes that may not speak to each other, damage, silence, and processes that come and go.
+//! Tests of faults on a real network: incompatible nodes, corruption, hangs, and restarts.
 
 use crate::proxy::{FRAGILE, Proxy};
 use crate::world::{
@@ -29,11 +29,11 @@ async fn ask(transport: &GrpcTransport, address: impl ToString, question: &'stat
     transport.ask(&address.to_string(), Service::Sites, question.into(), SOON).await
 }
 
-/// The refusal of a question, by the one who was asked.
+/// Returns the error with which the server rejected a request.
 fn refusal(answer: Result<Bytes, Failure>) -> TestResult<Error> {
     match answer {
         Err(Failure::Answered(error)) => Ok(error),
-        other => Err(format!("{other:?} instead of a refusal").into()),
+        other => Err(format!("expected a rejection, got {other:?}").into()),
     }
 }
 
@@ -48,7 +48,7 @@ async fn other_clusters() -> TestResult {
         assert!(error.message().contains(part), "{part} in {error}");
     }
     let mut conversation = transport.converse(&node.addr().to_string(), Service::Sites, Bytes::new()).await?;
-    let answer = soon("the refusal", conversation.incoming.next()).await?;
+    let answer = soon("rejection", conversation.incoming.next()).await?;
     assert!(matches!(&answer, Some(Err(answer)) if answer.message() == error.message()), "{answer:?}");
     Ok(())
 }
@@ -90,7 +90,7 @@ async fn versions_that_do_not_fit() -> TestResult {
 #[tokio::test]
 async fn damage() -> TestResult {
     let node = answering(|_, question| async move {
-        assert_eq!(question, "whole", "a damaged question was answered");
+        assert_eq!(question, "whole", "a corrupted request reached the handler");
         Ok(FRAGILE_MESSAGE)
     });
     let node = listening(node, options(ANSWERING)).await?;
@@ -111,19 +111,19 @@ async fn damage_in_a_conversation() -> TestResult {
             message?;
             conversation.outgoing.send(FRAGILE_MESSAGE).await?;
         }
-        Err(Error::internal("an end in order"))
+        Err(Error::internal("the stream ended without an error"))
     });
     let node = listening(node, options(ANSWERING)).await?;
     let proxy = Proxy::to(node.addr()).await?;
     let transport = asking(options(ASKING));
-    // On its way there, and on its way back.
+    // Corrupt a message from the client, and then one from the server.
     for message in [FRAGILE_MESSAGE, Bytes::from_static(b"whole")] {
         let mut conversation = transport.converse(&proxy.address, Service::Sites, "opening".into()).await?;
-        let answer = soon("the beginning", conversation.incoming.next()).await?;
+        let answer = soon("opening message", conversation.incoming.next()).await?;
         assert!(matches!(&answer, Some(Ok(answer)) if answer == "opening"), "{answer:?}");
         conversation.outgoing.send(message).await?;
-        let answer = soon("the damage", conversation.incoming.next()).await?;
-        assert!(matches!(&answer, Some(Err(error)) if error.message().contains("damaged")), "{answer:?}");
+        let answer = soon("corruption error", conversation.incoming.next()).await?;
+        assert!(matches!(&answer, Some(Err(error)) if error.message().contains("corrupted")), "{answer:?}");
         soon("closed", conversation.outgoing.closed()).await?;
     }
     Ok(())
@@ -146,16 +146,16 @@ async fn a_peer_that_stands_still() -> TestResult {
     let proxy = Proxy::to(node.addr()).await?;
     let transport = asking(short(ASKING));
     let mut conversation = transport.converse(&proxy.address, Service::Sites, "opening".into()).await?;
-    assert!(matches!(soon("the beginning", conversation.incoming.next()).await?, Some(Ok(_))));
+    assert!(matches!(soon("opening message", conversation.incoming.next()).await?, Some(Ok(_))));
     proxy.stand_still();
-    let answer = soon("the silence", ask(&transport, &proxy.address, "?")).await?;
+    let answer = soon("keepalive timeout", ask(&transport, &proxy.address, "?")).await?;
     assert!(matches!(answer, Err(Failure::Lost(_))), "{answer:?}");
-    // Both ends hear of it.
-    let heard = soon("the silence", conversation.incoming.next()).await?;
+    // Both ends detect the failure.
+    let heard = soon("keepalive timeout", conversation.incoming.next()).await?;
     assert!(matches!(&heard, Some(Err(error)) if error.kind() == ErrorKind::SiteUnavailable), "{heard:?}");
-    let heard = soon("the silence there", reports.recv()).await?.flatten();
+    let heard = soon("keepalive timeout on the server", reports.recv()).await?.flatten();
     assert!(matches!(&heard, Some(Err(error)) if error.kind() == ErrorKind::SiteUnavailable), "{heard:?}");
-    // Connections are still taken, by the kernel.
+    // The kernel still accepts connections.
     let answer = ask(&transport, &proxy.address, "?").await;
     assert!(matches!(answer, Err(Failure::Unreached(_))), "{answer:?}");
     Ok(())
@@ -169,7 +169,7 @@ async fn connections_that_are_known_to_be_lost() -> TestResult {
         async move {
             conversation.outgoing.send(opening).await?;
             let last = conversation.incoming.next().await;
-            ended.send(last).await.map_err(|_| Error::internal("the test is over"))
+            ended.send(last).await.map_err(|_| Error::internal("the test has ended"))
         }
     });
     let options = options(ANSWERING);
@@ -179,12 +179,12 @@ async fn connections_that_are_known_to_be_lost() -> TestResult {
     let address = node.addr().to_string();
     for _ in 0..2 {
         let mut conversation = transport.converse(&address, Service::Sites, "there".into()).await?;
-        assert_eq!(soon("an answer", conversation.incoming.next()).await?.ok_or("an end")??, "there");
-        // Another node's connections.
+        assert_eq!(soon("response", conversation.incoming.next()).await?.ok_or("the stream ended")??, "there");
+        // Disconnecting another node has no effect.
         severing.sever(ANSWERING);
         assert!(tokio::time::timeout(Duration::from_millis(100), ends.recv()).await.is_err());
         severing.sever(ASKING);
-        let last = soon("the end", ends.recv()).await?.ok_or("nobody held it")?;
+        let last = soon("end of stream", ends.recv()).await?.ok_or("the handler did not run")?;
         assert!(matches!(last, Some(Err(_))), "{last:?}");
     }
     Ok(())
@@ -198,9 +198,9 @@ async fn a_peer_that_is_given_up() -> TestResult {
         tokio::time::sleep(Duration::from_millis(200)).await;
         transport.give_up(&address);
     };
-    let (answer, ()) = tokio::join!(soon("the end", ask(&transport, &address, "?")), giving_up);
+    let (answer, ()) = tokio::join!(soon("failure of the request", ask(&transport, &address, "?")), giving_up);
     assert!(matches!(answer?, Err(Failure::Lost(_))));
-    // There are new connections to it.
+    // Later requests use a new connection.
     let answer = transport.ask(&address, Service::Transactions, Bytes::new(), SOON).await;
     assert!(matches!(answer, Err(Failure::Answered(_))), "{answer:?}");
     Ok(())
@@ -237,7 +237,7 @@ async fn shutting_down() -> TestResult {
     let shutting_down = async {
         begun.notified().await;
         let down = tokio::spawn(node.shutdown());
-        // Until new questions find nobody, and the old one is still answered.
+        // Wait until new connections are refused, while the pending request is still running.
         while !matches!(ask(&asking(options(ASKING)), address, "?").await, Err(Failure::Absent(_))) {
             tokio::task::yield_now().await;
         }
@@ -258,8 +258,8 @@ async fn shutting_down_ends() -> TestResult {
     let node = listening(node, Options { grace: Duration::from_millis(50), ..options(ANSWERING) }).await?;
     let transport = asking(options(ASKING));
     let mut conversation = transport.converse(&node.addr().to_string(), Service::Sites, Bytes::new()).await?;
-    assert!(matches!(soon("the beginning", conversation.incoming.next()).await?, Some(Ok(_))));
-    soon("the end of the grace", node.shutdown()).await?;
-    assert!(matches!(soon("the end", conversation.incoming.next()).await?, Some(Err(_))));
+    assert!(matches!(soon("opening message", conversation.incoming.next()).await?, Some(Ok(_))));
+    soon("shutdown timeout", node.shutdown()).await?;
+    assert!(matches!(soon("end of stream", conversation.incoming.next()).await?, Some(Err(_))));
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The conformance suite of the port [`Transport`](atoll_ports::transport::Transport): what its contract promises, asked of every
-//! implementation; and the faults that only a real network has.
+//! The conformance suite of the [`Transport`](atoll_ports::transport::Transport) trait. It checks the contract on every
+//! implementation, and the handling of faults on a real network.
 
 mod certificates;
 mod conversations;
@@ -12,31 +12,31 @@ mod world;
 
 use world::{TestResult, World};
 
-/// Runs each check over each kind of network, with nodes of its own.
+/// Runs each check on each kind of network, with its own nodes.
 macro_rules! suite {
     ($($group:ident: $($check:ident),* $(,)?;)*) => {$(
         mod $group {
             $(mod $check {
-                use crate::{TestResult, World};
+                use crate::{TestResult, Fixture};
 
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
                 async fn memory() -> TestResult {
-                    crate::$group::$check(&World::memory()).await
+                    crate::$group::$check(&Fixture::memory()).await
                 }
 
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
                 async fn detour() -> TestResult {
-                    crate::$group::$check(&World::detour().await?).await
+                    crate::$group::$check(&Fixture::detour().await?).await
                 }
 
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
                 async fn grpc() -> TestResult {
-                    crate::$group::$check(&World::grpc()).await
+                    crate::$group::$check(&Fixture::grpc()).await
                 }
 
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
                 async fn tls() -> TestResult {
-                    crate::$group::$check(&World::tls()?).await
+                    crate::$group::$check(&Fixture::tls()?).await
                 }
             })*
         }

@@ -1,4 +1,4 @@
-//! A host name that still resolves to another node after IP addresses have changed.
+//! Tests with a host name that still resolves to another node after IP addresses have changed.
 //!
 //! Invariant under test: a request that is meant for one member never reaches the handlers of another.
 

@@ -1,4 +1,4 @@
-//! A TCP proxy between two nodes that does to them what networks do.
+//! A TCP proxy that injects network faults between two nodes.
 
 use crate::world::TestResult;
 use std::net::SocketAddr;
@@ -8,10 +8,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// In whatever goes over the proxy, one bit of this is turned.
+/// The proxy flips one bit of this byte sequence wherever it appears.
 pub const FRAGILE: &[u8] = b"fragile";
 
-/// Between whoever connects to it and one address.
+/// A proxy for one target address.
 pub struct Proxy {
     pub address: String,
     still: watch::Sender<bool>,
@@ -33,7 +33,7 @@ impl Proxy {
         Ok(Proxy { address, still, task })
     }
 
-    /// From now on nothing gets through, and no connection ends: as when the other process or its host stands still.
+    /// Stops forwarding without closing any connection, as if the peer or its host had hung.
     pub fn stand_still(&self) {
         self.still.send_replace(true);
     }
@@ -48,7 +48,7 @@ impl Drop for Proxy {
 async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut still: watch::Receiver<bool>) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        // Until it moves again, which it does when the test is over.
+        // While paused, wait until the proxy is dropped.
         if still.wait_for(|still| !still).await.is_err() {
             return;
         }

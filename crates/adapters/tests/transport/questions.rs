@@ -1,4 +1,4 @@
-//! Questions with one answer.
+//! Checks of unary requests.
 
 use crate::world::{ASKING, SOON, TestResult, World, answering, echo, soon};
 use atoll_model::{Error, ErrorKind};
@@ -36,7 +36,7 @@ pub async fn errors_as_they_were(world: &World) -> TestResult {
 }
 
 pub async fn panics(world: &World) -> TestResult {
-    let node = world.listen(answering(|_, _| async { panic!("as the test wants it") })).await?;
+    let node = world.listen(answering(|_, _| async { panic!("deliberate panic in a test") })).await?;
     let answer = world.ask(&node, "?").await;
     assert!(matches!(answer, Err(Failure::Lost(_))), "{answer:?}");
     Ok(())
@@ -47,7 +47,7 @@ pub async fn unknown_services(world: &World) -> TestResult {
     let answer = world.way.ask(&node, Service::Transactions, Bytes::new(), SOON).await;
     assert!(matches!(&answer, Err(Failure::Answered(error)) if error.kind() == ErrorKind::NotSupported), "{answer:?}");
     let mut conversation = world.way.converse(&node, Service::Transactions, Bytes::new()).await?;
-    let answer = soon("the refusal", conversation.incoming.next()).await?;
+    let answer = soon("rejection", conversation.incoming.next()).await?;
     assert!(matches!(&answer, Some(Err(error)) if error.kind() == ErrorKind::NotSupported), "{answer:?}");
     Ok(())
 }
@@ -64,7 +64,7 @@ pub async fn nobody_there(world: &World) -> TestResult {
 pub async fn deadlines(world: &World) -> TestResult {
     let node = world.listen(answering(|_, _| pending())).await?;
     let asking = world.way.ask(&node, Service::Sites, Bytes::new(), Duration::from_millis(200));
-    let answer = soon("the deadline", asking).await?;
+    let answer = soon("request timeout", asking).await?;
     assert!(matches!(answer, Err(Failure::Lost(_))), "{answer:?}");
     Ok(())
 }
@@ -86,11 +86,11 @@ pub async fn answerers_are_not_broken_off(world: &World) -> TestResult {
         answer = world.ask(&node, "?") => return Err(format!("{answer:?}").into()),
         () = begun.notified() => {}
     }
-    // The asker is gone, and that has got there when a later question has its answer.
+    // The client has cancelled. Once a later request has a response, the cancellation has reached the server.
     let answer = world.way.ask(&node, Service::Transactions, Bytes::new(), SOON).await;
     assert!(matches!(answer, Err(Failure::Answered(_))), "{answer:?}");
     go_on.notify_one();
-    soon("the end of what was begun", done.notified()).await
+    soon("completion of the handler", done.notified()).await
 }
 
 pub async fn large_messages(world: &World) -> TestResult {
@@ -126,7 +126,8 @@ pub async fn many_at_once(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Questions that are given up before anybody has looked at them, as when a node is slow for a moment. Others on the same way do not suffer.
+/// Checks that many requests cancelled before the server accepts them, as happens when a node is briefly slow, do not
+/// affect others on the same connection.
 pub async fn many_given_up(world: &World) -> TestResult {
     let (begun, go_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let steps = (begun.clone(), go_on.clone());

@@ -1,4 +1,4 @@
-//! Nodes for the checks, over each kind of network; and answerers from closures.
+//! Test nodes on each kind of network, and RPC handlers built from closures.
 
 use atoll_adapters::transport::certificates::Authority;
 use atoll_adapters::transport::detour::Detours;
@@ -16,23 +16,23 @@ use std::time::Duration;
 
 pub type TestResult<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// For what has to happen: long enough for a machine that is busy with other tests.
+/// The timeout for expected events. It allows for a machine that is busy with other tests.
 pub const SOON: Duration = Duration::from_secs(30);
 
-/// The node that asks.
+/// The id of the client node.
 pub const ASKING: NodeId = NodeId(1);
 
-/// The node that answers.
+/// The id of the server node.
 pub const ANSWERING: NodeId = NodeId(2);
 
-/// A node that reaches both.
+/// The id of a node that reaches both.
 pub const BETWEEN: NodeId = NodeId(3);
 
 pub const HOUR: Duration = Duration::from_secs(3600);
 
 pub const CLUSTER: ClusterId = ClusterId(7);
 
-/// A network with one node that asks, and others that answer.
+/// A network with one client node and the servers that it calls.
 pub struct World {
     pub way: Arc<dyn Transport>,
     kind: Kind,
@@ -40,11 +40,11 @@ pub struct World {
 
 enum Kind {
     Memory(Network),
-    /// The direct way is cut.
+    /// The direct link is cut, so traffic goes through a relay.
     Detour(Network, Detours),
     Grpc {
         nodes: Mutex<HashMap<String, Listening>>,
-        answering: Options,
+        server_options: Options,
     },
 }
 
@@ -54,7 +54,7 @@ impl World {
         World { way: network.of(ASKING, "asking"), kind: Kind::Memory(network) }
     }
 
-    /// Both nodes are connected by a third one alone.
+    /// Creates a network in which the client reaches the server only through a third node.
     pub async fn detour() -> TestResult<World> {
         let network = Network::default();
         let detours = Detours::around(network.of(ASKING, "asking"));
@@ -75,13 +75,13 @@ impl World {
         Ok(Self::over(with(ASKING)?, with(ANSWERING)?))
     }
 
-    fn over(asking: Options, answering: Options) -> World {
-        let transport = GrpcTransport::new(asking);
+    fn over(client_options: Options, server_options: Options) -> World {
+        let transport = GrpcTransport::new(client_options);
         transport.belongs_to(CLUSTER);
-        World { way: Arc::new(transport), kind: Kind::Grpc { nodes: Mutex::default(), answering } }
+        World { way: Arc::new(transport), kind: Kind::Grpc { nodes: Mutex::default(), server_options } }
     }
 
-    /// Has a node answer for [`Service::Sites`]; returns its address.
+    /// Starts a server for [`Service::Sites`] and returns its address.
     pub async fn listen(&self, answerer: impl Answerer + 'static) -> TestResult<String> {
         match &self.kind {
             Kind::Memory(network) => {
@@ -94,8 +94,8 @@ impl World {
                 found(detours, "answering").await?;
                 Ok("answering".to_owned())
             }
-            Kind::Grpc { nodes, answering } => {
-                let node = listening(answerer, answering.clone()).await?;
+            Kind::Grpc { nodes, server_options } => {
+                let node = listening(answerer, server_options.clone()).await?;
                 let address = node.addr().to_string();
                 nodes.lock().unwrap_or_else(PoisonError::into_inner).insert(address.clone(), node);
                 Ok(address)
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// The process at an address is gone.
+    /// Simulates the death of the process at an address.
     pub fn kill(&self, address: &str) {
         match &self.kind {
             Kind::Memory(network) | Kind::Detour(network, _) => network.kill(address),
@@ -111,7 +111,7 @@ impl World {
         }
     }
 
-    /// An address at which nobody listens.
+    /// Returns an address on which no process is listening.
     pub async fn nobody(&self) -> TestResult<String> {
         match &self.kind {
             Kind::Memory(_) | Kind::Detour(..) => Ok("nobody".to_owned()),
@@ -132,18 +132,18 @@ impl World {
     }
 }
 
-/// The options of a node on this host.
+/// Returns the options of a local test node.
 pub fn options(node: NodeId) -> Options {
     Options::new(node, format!("node-{node}.example:1"))
 }
 
-/// The certificate of a node on this host.
+/// Issues a certificate for a local test node.
 pub fn tls(authority: &Authority, node: NodeId) -> Result<PeerTls> {
     let issued = authority.issue(node, &["127.0.0.1".to_owned()], HOUR)?;
     PeerTls::from_pem(authority.certificate().as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes())
 }
 
-/// A node of the cluster that answers for [`Service::Sites`] at a free port.
+/// Starts a cluster node that serves [`Service::Sites`] on a free port.
 pub async fn listening(answerer: impl Answerer + 'static, options: Options) -> TestResult<Listening> {
     let node = listen("127.0.0.1:0".parse()?, sites(answerer), options).await?;
     node.belongs_to(CLUSTER);
@@ -154,17 +154,17 @@ pub fn sites(answerer: impl Answerer + 'static) -> Answerers {
     Answerers::default().with(Service::Sites, Arc::new(answerer))
 }
 
-/// What a node answers that passes on what is for others.
+/// Adds the relay service to a node's handlers.
 pub fn passing_on(detours: &Detours, own: Answerers) -> Answerers {
     own.clone().with(Service::Detours, detours.answerer(own, |_| {}))
 }
 
-/// A node that takes heartbeats.
+/// Returns handlers that accept heartbeats.
 pub fn heartbeats() -> Answerers {
     Answerers::default().with(Service::Membership, Arc::new(echo()))
 }
 
-/// Asks a node until there is a detour to it.
+/// Sends requests to a node until a detour to it exists.
 pub async fn found(detours: &Detours, address: &str) -> TestResult {
     let asking = async {
         while detours.to(address).is_none() {
@@ -172,16 +172,16 @@ pub async fn found(detours: &Detours, address: &str) -> TestResult {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    soon("a detour", asking).await
+    soon("detour", asking).await
 }
 
 type Answering = Box<dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Result<Bytes>> + Send + Sync>;
 type Holding = Box<dyn Fn(Bytes, Conversation) -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
-/// Answers questions with a closure.
+/// A handler of unary requests that calls a closure.
 pub struct Answers(Answering);
 
-/// Holds conversations with a closure.
+/// A handler of streams that calls a closure.
 pub struct Holds(Holding);
 
 pub fn answering<F: Future<Output = Result<Bytes>> + Send + 'static>(
@@ -196,7 +196,7 @@ pub fn holding<F: Future<Output = Result<()>> + Send + 'static>(
     Holds(Box::new(move |opening, conversation| Box::pin(hold(opening, conversation))))
 }
 
-/// Answers each question with itself.
+/// Returns a handler that echoes each request.
 pub fn echo() -> Answers {
     answering(|_, question| async { Ok(question) })
 }
@@ -211,7 +211,7 @@ impl Answerer for Answers {
 #[dyn_async]
 impl Answerer for Holds {
     async fn answer(&self, _: NodeId, _: Bytes) -> Result<Bytes> {
-        Err(Error::unsupported("a question"))
+        Err(Error::unsupported("unary requests are not supported"))
     }
 
     async fn converse(&self, _: NodeId, opening: Bytes, conversation: Conversation) -> Result<()> {
@@ -219,7 +219,7 @@ impl Answerer for Holds {
     }
 }
 
-/// What has to happen, or the test fails.
+/// Waits for an expected event, and fails after [`SOON`].
 pub async fn soon<T>(what: &str, happens: impl Future<Output = T>) -> TestResult<T> {
-    tokio::time::timeout(SOON, happens).await.map_err(|_| format!("{what}: not within {SOON:?}").into())
+    tokio::time::timeout(SOON, happens).await.map_err(|_| format!("{what}: timed out after {SOON:?}").into())
 }

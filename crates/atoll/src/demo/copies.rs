@@ -1,23 +1,24 @@
-//! Copies for a cluster: no node of the demo is the only one that has something.
+//! Adds replicas for the cluster demo, so that no data is stored on only one node.
 //!
-//! The schema puts most fragments at one site. In a cluster of three nodes or more each of these gets a second copy, at the last node, which
-//! the schema leaves without a site of its own. Fewer nodes have no majority when one dies, so copies would be of no use there.
+//! The schema places most fragments at one site. In a cluster of three or more nodes, each of them gets a second
+//! replica on the last node, which has no site in the schema. Smaller clusters lose their majority when a node fails,
+//! so replicas would not help.
 
 use atoll_cli::client::{Client, ClientError};
 
-/// Fragments that a single node has.
+/// A query for the fragments that are stored on only one node.
 const AT_ONE_NODE: &str = "SELECT r.fragment_id FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site \
      GROUP BY r.fragment_id HAVING count(DISTINCT s.node) = 1 AND count(s.node) = count(*)";
 
-/// The nodes of the schema's sites. The server's own choice skips nodes that it has not heard from yet.
+/// The nodes of the schema's sites. Automatic placement would skip nodes that have not sent a heartbeat yet.
 const NODE_OF_SITE: [(&str, u16); 2] = [("beijing", 1), ("hongkong", 2)];
 
-/// The site of second copies in a cluster of so many nodes.
+/// Returns the site for second replicas in a cluster of the given size.
 pub fn second_site(nodes: u16) -> Option<String> {
     (nodes >= 3).then(|| format!("node{nodes}"))
 }
 
-/// What makes the same as a statement of the schema, with copies at two sites at least, of which one may be down while the others are written to.
+/// Rewrites a schema statement so that each fragment has at least two replicas, and stays writable while one is down.
 pub fn doubled(sql: &str, second: &str) -> Vec<String> {
     if let Some((_, node)) = NODE_OF_SITE.iter().find(|(site, _)| sql == format!("CREATE SITE {site} ENGINE embedded"))
     {
@@ -30,14 +31,14 @@ pub fn doubled(sql: &str, second: &str) -> Vec<String> {
         return vec![format!("{table} WITH (sites = '{site}, {second}', replication = 'all')")];
     }
     let mut made = vec![sql.to_owned()];
-    // Partitions and derived tables do as the table that they belong to.
+    // Partitions and colocated tables inherit the setting from their parent.
     if !sql.contains(" PARTITION OF ") && !sql.contains("colocate_with") {
         made.push(format!("ALTER TABLE {name} SET (on_replica_down = 'catch_up')"));
     }
     made
 }
 
-/// Whether everything is still there when one node is not.
+/// Returns true if all data remains available after the loss of one node.
 pub async fn outlast_a_node(client: &mut Client, nodes: u16) -> Result<bool, ClientError> {
     Ok(nodes >= 3 && client.query(AT_ONE_NODE).await?.rows.is_empty())
 }

@@ -1,7 +1,8 @@
-//! `atoll demo`: a server with three sites, the news platform in it, and its queries. The sites are in this process, or at servers that
-//! `--site` names.
+//! `atoll demo`: runs a server with three sites, loads the news data, and runs example queries. The sites are embedded,
+//! or in the external databases that `--site` names.
 //!
-//! The demo is a client like any other: it makes the schema with SQL, loads through COPY, and asks over the wire.
+//! The demo is an ordinary client. It creates the schema with SQL, loads through COPY, and queries over the wire
+//! protocol.
 
 mod copies;
 mod nodes;
@@ -35,29 +36,29 @@ const SCHEMA: &str = include_str!("news/schema.sql");
 const DERIVE: &str = include_str!("news/derive.sql");
 const QUERIES: &str = include_str!("news/queries.sql");
 
-/// A build that is not optimized loads less data, so that it still starts quickly.
+/// The default scale. An unoptimized build loads less data, so that it still starts quickly.
 const DEFAULT_SCALE: f64 = if build_info::IS_OPTIMIZED { 1.0 } else { 0.05 };
-/// Connections that load at once.
+/// Number of parallel load connections.
 const JOBS: usize = 2;
-/// Rows of a result that are shown.
+/// Maximum number of result rows shown.
 const SHOWN_ROWS: usize = 10;
 
-/// Flags of the demo.
+/// Arguments of `atoll demo`.
 #[derive(Args, Debug)]
 pub struct DemoArgs {
-    /// How much data: 1 is 10,000 users, 10,000 articles and 1,000,000 readings; fractions are allowed
+    /// Data scale factor: 1 is 10,000 users, 10,000 articles and 1,000,000 readings; fractions are allowed
     #[arg(long, default_value_t = DEFAULT_SCALE, value_name = "N", value_parser = scale)]
     scale: f64,
-    /// Keep the database in this directory [default: a temporary one, removed at the end]
+    /// Keep the database in this directory [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Have a site (beijing, hongkong) at a server of PostgreSQL, MySQL or MariaDB (repeatable)
+    /// Store a site (beijing, hongkong) in a PostgreSQL, MySQL or MariaDB database (repeatable)
     #[arg(long = "site", value_name = "NAME=URL")]
     sites: Vec<SiteArg>,
-    /// Start so many processes, which are the nodes of a cluster, and ask the last one
+    /// Start a cluster of this many processes, and query the last node
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
-    /// End after the queries instead of serving
+    /// Exit after the example queries instead of continuing to serve
     #[arg(long)]
     exit: bool,
     /// Listen for PostgreSQL clients here [default: 127.0.0.1:5433, or a free port]
@@ -66,7 +67,7 @@ pub struct DemoArgs {
     /// Listen for HTTP clients here [default: 127.0.0.1:8080, or a free port]
     #[arg(long, value_name = "HOST:PORT")]
     http_addr: Option<SocketAddr>,
-    /// What is logged
+    /// Log level or filter
     #[arg(long, default_value = "warn", value_name = "FILTER")]
     log_level: String,
 }
@@ -74,18 +75,18 @@ pub struct DemoArgs {
 fn scale(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(n) if n > 0.0 && n <= 1000.0 => Ok(n),
-        _ => Err("a number above 0 and up to 1000".into()),
+        _ => Err("expected a number greater than 0 and at most 1000".into()),
     }
 }
 
-/// What ends a demo early.
+/// An error that ends the demo.
 #[derive(Debug, thiserror::Error)]
 enum DemoError {
     #[error(transparent)]
     Site(#[from] SiteError),
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("the server did not start: {0}")]
+    #[error("could not start the server: {0}")]
     Start(#[from] StartError),
     #[error(transparent)]
     Node(#[from] NodeError),
@@ -93,9 +94,9 @@ enum DemoError {
     Statement { doing: String, source: ClientError },
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("loading {table}: {source}")]
+    #[error("could not load {table}: {source}")]
     Load { table: &'static str, source: LoadError },
-    #[error("{0} holds a demo that was not loaded to the end: remove the directory and start again")]
+    #[error("{0} contains an incompletely loaded demo; remove the directory and start again")]
     HalfLoaded(String),
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -105,7 +106,7 @@ enum DemoError {
 pub async fn run(args: DemoArgs) -> ExitCode {
     match demo(args).await {
         Ok(()) => ExitCode::SUCCESS,
-        // A reader of the output that went away has seen enough.
+        // The reader of the output has closed the pipe.
         Err(DemoError::Io(e)) if e.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error @ DemoError::Site(_)) => {
             term::fail(error);
@@ -127,7 +128,7 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
         ));
     }
     let mut signals = StopSignals::listen()?;
-    // Dropped last, when the server has let go of it.
+    // Declared first, so that it is dropped after the server has released it.
     let (data, _temporary) = match &args.data {
         Some(data) => (data.clone(), None),
         None => {
@@ -139,7 +140,7 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     defaults.limits.total_memory = Some(memory::share(1));
     let mut level = logging::directives(&args.log_level);
     if args.data.is_none() {
-        // The directory goes with the demo, perhaps before the engine has removed old files from it.
+        // The temporary directory may be removed before the engine has deleted its old files.
         level.push_str(",lsm_tree=error");
     }
     let config = ServeConfig {
@@ -152,7 +153,7 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     config.validate()?;
     logging::init(&config)?;
     let server = tokio::select! {
-        // A Ctrl-C in a shell ends the nodes as well, which is no trouble then.
+        // Check signals first. Ctrl-C in a shell also stops the nodes, which is then not an error.
         biased;
         signal = signals.next() => {
             term::say(format_args!("{signal}: stopped while starting"));
@@ -178,9 +179,9 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     shown.map(|_| ())
 }
 
-/// What the demo talks to.
+/// The server or cluster that the demo runs on.
 enum Served {
-    /// A database by itself, in this process.
+    /// A standalone server in this process.
     Here(Box<RunningServer>, Box<ServeConfig>),
     /// A cluster of processes.
     Nodes(Nodes),
@@ -218,23 +219,23 @@ impl Served {
     }
 }
 
-/// `wanted` if nobody listens there, else any port of the same host, and says so.
+/// Returns `wanted` if it is free. Otherwise prints a message and returns port 0 on the same host.
 fn free_or_any(whose: &str, wanted: SocketAddr) -> SocketAddr {
     match TcpListener::bind(wanted) {
         Ok(_) => wanted,
         Err(error) => {
-            term::say(format_args!("{wanted} is not free ({error}): {whose} get another port, shown below"));
+            term::say(format_args!("could not bind {wanted} ({error}); {whose} will use another port, shown below"));
             SocketAddr::new(wanted.ip(), 0)
         }
     }
 }
 
-/// Loads what is missing, and runs the queries. Whether they will be answered after one node has died as well.
+/// Loads the data if necessary and runs the queries. Returns true if the data would survive the loss of one node.
 async fn show(args: &DemoArgs, placement: &Placement, server: SocketAddr) -> Result<bool, DemoError> {
     let target = Target::parse(&format!("postgres://atoll@{server}/atoll"))?;
     let mut client = target.connect().await?;
     if is_loaded(args, placement, &mut client).await? {
-        term::say("The data of an earlier demo is there.");
+        term::say("Using the data of an earlier demo.");
     } else {
         load(args, placement, &target, &mut client).await?;
     }
@@ -253,7 +254,7 @@ async fn is_loaded(args: &DemoArgs, placement: &Placement, client: &mut Client) 
         let fail = |source| DemoError::Statement { doing: format!("ALTER SITE {site}"), source };
         client.query(&sql).await.map_err(fail)?;
     }
-    // Monthly ranks come last of all; they are a materialized view, or a table that an earlier version has made.
+    // The monthly ranks are loaded last. They are a materialized view, or a table in data from earlier versions.
     let last = match client.query("SELECT rank FROM popular_rank WHERE granularity = 'monthly' LIMIT 1").await {
         Err(error) if matches!(error.sqlstate(), Some("42P01" | "55000")) => vec![],
         last => last?.rows,
@@ -268,16 +269,16 @@ async fn is_loaded(args: &DemoArgs, placement: &Placement, client: &mut Client) 
 async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &mut Client) -> Result<(), DemoError> {
     let began = Instant::now();
     let scale = Scale::of(args.scale);
-    term::say("Making the sites beijing and hongkong beside main, and the tables of a news platform.");
+    term::say("Creating the sites beijing and hongkong in addition to main, and the tables of a news platform.");
     for (site, engine) in placement.engines() {
-        report(site, &format!("at a server, engine {engine}"));
+        report(site, &format!("external database, engine {engine}"));
     }
     let second = copies::second_site(args.nodes);
     if let Some(second) = &second {
-        report("copies", &format!("of everything at two nodes or more: {second} has the second ones"));
+        report("replicas", &format!("of all data on at least two nodes; {second} holds the second replicas"));
     }
     for (title, sql) in statements(SCHEMA) {
-        // Named before the statement is given a URL, with its password.
+        // Compute the label before the URL is inserted, because that may contain a password.
         let doing = match placement::made_by(&sql) {
             Some(site) => format!("CREATE SITE {site}"),
             None if title.is_empty() => sql.lines().next().unwrap_or_default().to_owned(),
@@ -290,7 +291,7 @@ async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &
             client.query(&sql).await.map_err(fail)?;
         }
     }
-    // At a server, two loads of keys that are unique over several fragments exclude each other.
+    // In external databases, concurrent loads block each other on keys that are unique across fragments.
     let jobs = if placement.is_empty() { JOBS } else { 1 };
     for table in Table::ALL {
         load_table(table, scale, target, jobs).await?;
@@ -308,7 +309,7 @@ async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &
             rows => report(label, &rows_in(rows, start.elapsed())),
         }
     }
-    report("in all", &format!("{:.1} s", began.elapsed().as_secs_f64()));
+    report("total", &format!("{:.1} s", began.elapsed().as_secs_f64()));
     Ok(())
 }
 
@@ -341,7 +342,7 @@ pub async fn copy_table(
     };
     let loader = Loader { target: target.clone(), jobs, max_errors: 0 };
     let outcome = loader.run(receiver, counters, sink).await;
-    // A generator cannot fail, and it ends once the loader does.
+    // The generator cannot fail, and it stops when the loader does.
     let _ = generator.await;
     if let Some(failure) = outcome.failure {
         return Err(failure);
@@ -370,7 +371,7 @@ fn rows_in(rows: u64, elapsed: Duration) -> String {
     format!("{} rows in {:.2} s", term::thousands(rows), elapsed.as_secs_f64())
 }
 
-/// Runs the example's queries, each with its result, its time, and what each site was asked for.
+/// Runs the example queries, and prints each one's result, duration and plan.
 async fn ask(client: &mut Client) -> Result<(), DemoError> {
     let colour = term::colours(&io::stdout());
     let style = Style { format: Format::Aligned, expanded: false, tuples_only: false, null: String::new() };
@@ -389,7 +390,11 @@ async fn ask(client: &mut Client) -> Result<(), DemoError> {
             printer.row(row, &mut out)?;
         }
         printer.end(&mut out)?;
-        writeln!(out, "{:.1} ms, {:.1} ms when asked again. Which sites were asked for what:", first, again)?;
+        writeln!(
+            out,
+            "{:.1} ms, {:.1} ms on the second run. The plan shows what each site was asked for:",
+            first, again
+        )?;
         let plan = client.query(&format!("EXPLAIN {sql}")).await.map_err(fail)?;
         for line in plan.rows.iter().filter_map(|r| r.get(0)) {
             writeln!(out, "{}", term::dim(format_args!("    {line}"), colour))?;
@@ -421,10 +426,10 @@ fn tell_how_to_connect(
         out,
         "  curl -s http://{http}/query -H 'content-type: application/json' -d '{{\"query\": \"SELECT count(*) FROM users\"}}'"
     )?;
-    writeln!(out, "Or look at it in a browser:\n  http://{http}/console")?;
+    writeln!(out, "Or open the console in a browser:\n  http://{http}/console")?;
     if let Served::Nodes(nodes) = server {
-        let also = if outlasts_a_node { ", also after one of them has died" } else { "" };
-        writeln!(out, "Any node will do{also}:")?;
+        let also = if outlasts_a_node { ", even after one of them has failed" } else { "" };
+        writeln!(out, "You can connect to any node{also}:")?;
         for node in nodes.all() {
             writeln!(
                 out,
@@ -439,17 +444,17 @@ fn tell_how_to_connect(
     match &args.data {
         Some(data) => writeln!(out, "Ctrl-C stops it; the data stays in {}.", data.display())?,
         None if placement.is_empty() => writeln!(out, "Ctrl-C stops it and removes the data.")?,
-        None => writeln!(out, "Ctrl-C stops it; the tables at the servers stay there.")?,
+        None => writeln!(out, "Ctrl-C stops it; the tables in the external databases remain.")?,
     }
     out.flush()
 }
 
-/// The sites that the schema makes.
+/// Returns the names of the sites that the schema creates.
 fn site_names() -> Vec<String> {
     statements(SCHEMA).iter().filter_map(|(_, sql)| placement::made_by(sql)).collect()
 }
 
-/// The statements of a script, each with the comment lines before it.
+/// Splits a script into statements, each with the comment lines that precede it.
 fn statements(script: &str) -> Vec<(String, String)> {
     let (mut splitter, mut title, mut found) = (Splitter::default(), String::new(), Vec::new());
     for line in script.lines() {

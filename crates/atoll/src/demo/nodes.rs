@@ -1,6 +1,6 @@
-//! `atoll demo --nodes N`: a cluster of as many processes on this machine, each started as `atoll serve`.
+//! `atoll demo --nodes N`: runs a cluster of N `atoll serve` processes on this machine.
 //!
-//! Invariant: the processes end with the demo, however that ends.
+//! Invariant: the processes end with the demo, however it ends.
 
 use std::future::Future;
 use std::io;
@@ -18,50 +18,50 @@ use atoll_server::config::ServeConfig;
 use atoll_server::memory;
 use atoll_server::units::ByteSize;
 
-/// How long the nodes may take to find together.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for the nodes to form a cluster.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Why there is no cluster.
+/// An error in starting the demo cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// A process could not be started or waited for.
     #[error("node {id}: {source}")]
     Process {
-        /// Which.
+        /// The node's ID.
         id: u16,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It ended by itself; it has said why.
-    #[error("node {id} has ended ({status}); what it said is above")]
+    /// A process exited, after printing the reason.
+    #[error("node {id} exited ({status}); see its output above")]
     Ended {
-        /// Which.
+        /// The node's ID.
         id: u16,
-        /// How.
+        /// The exit status.
         status: ExitStatus,
     },
-    /// They do not find together.
-    #[error("the nodes are not one cluster after {} s{}", PATIENCE.as_secs(), .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
+    /// The nodes did not form a cluster in time.
+    #[error("the nodes did not form a cluster within {} s{}", STARTUP_TIMEOUT.as_secs(), .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     Late(Option<ClientError>),
-    /// There is no port for it.
-    #[error("no free port: {0}")]
+    /// No free port was found.
+    #[error("could not find a free port: {0}")]
     Port(#[from] io::Error),
 }
 
 /// One process of the cluster.
 pub struct Node {
-    /// Its number.
+    /// The node's ID.
     pub id: u16,
-    /// Where it takes PostgreSQL clients.
+    /// The address for PostgreSQL clients.
     pub sql: SocketAddr,
-    /// Where it takes HTTP clients.
+    /// The address for HTTP clients.
     pub http: SocketAddr,
     process: Child,
 }
 
 impl Node {
-    /// The number of its process, while it runs.
+    /// Returns the process ID, or 0 if the process has exited.
     pub fn process(&self) -> u32 {
         self.process.id().unwrap_or(0)
     }
@@ -92,19 +92,19 @@ impl Node {
     }
 }
 
-/// The cluster.
+/// The processes of the demo cluster.
 pub struct Nodes(Vec<Node>);
 
 impl Nodes {
-    /// Starts a cluster, and waits until every node has a site and takes clients.
+    /// Starts a cluster, and waits until every node has a site and accepts clients.
     pub async fn start(count: u16, config: &ServeConfig) -> Result<Nodes, NodeError> {
-        term::say(format_args!("Starting {count} processes, which are the nodes of one cluster."));
+        term::say(format_args!("Starting a cluster of {count} processes."));
         let (first, share) = (free()?, memory::share(count));
         let mut nodes = Nodes(vec![Node::start(1, config, share, first, None)?]);
         for id in 2..=count {
             nodes.0.push(Node::start(id, config, share, free()?, Some(first))?);
         }
-        nodes.find_together(Instant::now() + PATIENCE).await?;
+        nodes.find_together(Instant::now() + STARTUP_TIMEOUT).await?;
         Ok(nodes)
     }
 
@@ -127,7 +127,7 @@ impl Nodes {
         Err(NodeError::Late(last))
     }
 
-    /// How many nodes have a site, as each of them says.
+    /// Returns the lowest count of nodes with a site that any node reports.
     async fn least_sites(&self) -> Result<usize, ClientError> {
         let mut least = usize::MAX;
         for node in &self.0 {
@@ -136,7 +136,7 @@ impl Nodes {
         Ok(least)
     }
 
-    /// How many nodes have a site, as the one there says.
+    /// Returns the number of nodes with a site, according to the node at `at`.
     async fn sites(&self, at: SocketAddr) -> Result<usize, ClientError> {
         let mut client = Target::parse(&format!("postgres://atoll@{at}/atoll"))?.connect().await?;
         let found = client.query("SELECT DISTINCT node FROM atoll.sites WHERE node IS NOT NULL").await?;
@@ -144,25 +144,25 @@ impl Nodes {
         Ok(found.rows.len())
     }
 
-    /// All nodes, in the order of their numbers.
+    /// Returns all nodes in order of their IDs.
     pub fn all(&self) -> &[Node] {
         &self.0
     }
 
-    /// The one with the highest number.
+    /// Returns the node with the highest ID.
     pub fn last(&self) -> &Node {
-        self.0.last().expect("a cluster is started with a node")
+        self.0.last().expect("a cluster has at least one node")
     }
 
-    /// Has all processes end in order, or at once when `impatient` comes.
+    /// Stops all processes gracefully, or immediately once `force` completes.
     pub async fn stop<T>(mut self, impatient: impl Future<Output = T>) {
-        // A shell sends its signals to all processes; a service manager only to this one.
+        // A shell sends signals to all processes, but a service manager sends them only to this one.
         for id in self.0.iter().filter_map(|node| node.process.id()) {
             terminate(id).await;
         }
         let all = async {
             for node in &mut self.0 {
-                // One that has ended already is as good.
+                // The process may have exited already.
                 let _ = node.process.wait().await;
             }
         };
@@ -173,12 +173,12 @@ impl Nodes {
     }
 }
 
-/// Asks a process to end.
+/// Sends SIGTERM to a process.
 async fn terminate(id: u32) {
-    // Sending a signal takes a system call for which the standard library has no safe function.
+    // The standard library has no safe function for sending this signal.
     let sent = Command::new("kill").arg("-TERM").arg(id.to_string()).stderr(Stdio::null()).status().await;
     if let Err(error) = sent {
-        tracing::warn!(process = id, %error, "a node cannot be told to end");
+        tracing::warn!(process = id, %error, "could not send SIGTERM to a node");
     }
 }
 
@@ -186,7 +186,7 @@ fn data(base: &Path, id: u16) -> std::path::PathBuf {
     base.join(format!("node-{id}"))
 }
 
-/// An address whose port is known, which other processes have to be told.
+/// Replaces port 0 with a free port, because other processes need to know the address.
 fn settled(wanted: SocketAddr) -> io::Result<SocketAddr> {
     if wanted.port() == 0 { free() } else { Ok(wanted) }
 }

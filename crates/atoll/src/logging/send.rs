@@ -1,6 +1,6 @@
-//! Sends the log to a collector, beside standard error.
+//! Sends the log to a collector, in addition to standard error.
 //!
-//! Invariant: whoever logs never waits. Beyond [`QUEUE`] entries on their way, new ones are dropped and counted.
+//! Invariant: logging never blocks. If [`QUEUE`] entries are pending, new ones are dropped and counted.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -16,36 +16,36 @@ use tracing_subscriber::layer::{Context, Layer};
 
 const QUEUE: usize = 10_000;
 
-/// Entries of one request.
+/// Maximum number of entries per request.
 const BATCH: usize = 500;
 
-/// Bytes that are sent of a message or a field.
+/// Maximum number of bytes sent for a message or field.
 const TEXT: usize = 4096;
 
-/// How long entries gather, and the first pause after a failure: it doubles up to the longest.
+/// The batching interval, which is also the initial retry delay. The delay doubles up to a maximum.
 const PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
-/// How long the last entries may take when the process ends.
+/// The timeout for sending the remaining entries at shutdown.
 const LAST: Duration = Duration::from_secs(2);
 
-/// The layer that queues entries.
+/// The `tracing` layer that queues entries.
 pub struct Queue(mpsc::Sender<Entry>);
 
-/// The task that sends them.
+/// A handle to the task that sends entries.
 pub struct Sender {
     task: JoinHandle<()>,
     ends: CancellationToken,
 }
 
-/// Begins to send. Needs a tokio runtime.
+/// Starts sending to `collector`. Requires a tokio runtime.
 pub fn to(collector: Collector) -> (Queue, Sender) {
     let ((queue, entries), ends) = (mpsc::channel(QUEUE), CancellationToken::new());
     (Queue(queue), Sender { task: tokio::spawn(send(collector, entries, ends.clone())), ends })
 }
 
 impl Sender {
-    /// Sends what is left, if that is quick.
+    /// Sends the remaining entries, giving up after a short timeout.
     pub async fn finish(self) {
         self.ends.cancel();
         let _ = tokio::time::timeout(LAST, self.task).await;
@@ -70,7 +70,7 @@ async fn send(collector: Collector, mut entries: mpsc::Receiver<Entry>, ends: Ca
         if let (Err(Undelivered::ForNow(why) | Undelivered::Throttled(_, why) | Undelivered::Refused(_, why)), false) =
             (&outcome, told)
         {
-            tracing::warn!(why, "the log does not reach the server that log.send names");
+            tracing::warn!(why, "could not send the log to the collector in log.send");
         }
         told = outcome.is_err();
         let refused = match outcome {
@@ -96,7 +96,7 @@ async fn send(collector: Collector, mut entries: mpsc::Receiver<Entry>, ends: Ca
 impl<S: Subscriber> Layer<S> for Queue {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let (level, target) = (*event.metadata().level(), event.metadata().target());
-        // Or each request would be the cause of the next.
+        // Skip this module's own events, or each request could trigger another.
         if target == module_path!() {
             return;
         }

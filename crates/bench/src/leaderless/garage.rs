@@ -1,6 +1,7 @@
-//! Three nodes of Garage, whose K2V is a leaderless store of keys and values.
+//! A three-node cluster of Garage, whose K2V API is a leaderless key-value store.
 //!
-//! Invariant: each node has a copy of everything, and flushes each commit once (`metadata_fsync`, with LMDB), as Atoll's nodes do.
+//! Invariant: as in Atoll, each node has a replica of all data and flushes each commit once (`metadata_fsync`, with
+//! LMDB).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,13 +15,13 @@ use crate::servers::Process;
 use crate::three::until;
 use crate::{BenchError, wrong};
 
-/// Garage's program.
+/// The Garage executable.
 pub struct Program {
     path: PathBuf,
 }
 
 impl Program {
-    /// `None`: there is no such program.
+    /// Checks the executable at `path`. Returns `None` if it does not exist.
     pub fn find(path: &Path) -> Result<Option<Program>, BenchError> {
         match Command::new(path).arg("--version").output() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -28,13 +29,13 @@ impl Program {
             Ok(said) if String::from_utf8_lossy(&said.stdout).contains("k2v") => {
                 Ok(Some(Program { path: path.into() }))
             }
-            Ok(_) => Err(wrong(format!("{} is built without K2V", path.display()))),
+            Ok(_) => Err(wrong(format!("{} was built without K2V", path.display()))),
         }
     }
 
     fn command(&self, configuration: &Path) -> Command {
         let mut command = Command::new(&self.path);
-        // Variables would override the file, and name other servers than these.
+        // Environment variables would override the file, and could point to other servers.
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command.env("RUST_LOG", "error").arg("-c").arg(configuration);
         command
@@ -60,7 +61,7 @@ fn random_digits(count: usize) -> String {
 }
 
 impl<'a> Garage<'a> {
-    /// Starts one in which a write waits for one copy or for two, and a read for one.
+    /// Starts a cluster in which a write waits for one or two replicas, and a read for one.
     pub async fn start(program: &'a Program, write_quorum: u8) -> Result<Self, BenchError> {
         let (mode, secret) = (if write_quorum == 1 { "dangerous" } else { "degraded" }, random_digits(64));
         let key = Key { id: format!("GK{}", random_digits(24)), secret: random_digits(64) };
@@ -100,7 +101,7 @@ impl<'a> Garage<'a> {
         Ok(garage)
     }
 
-    /// Has the program give a node an order: what it prints.
+    /// Runs a Garage command against a node and returns its output.
     async fn tell(&self, at: usize, order: &str) -> Result<String, BenchError> {
         let mut command = tokio::process::Command::from(self.program.command(&self.nodes[at].configuration));
         let output = command.args(order.split_whitespace()).output().await?;
@@ -113,25 +114,28 @@ impl<'a> Garage<'a> {
         })
     }
 
-    /// Has the others bring the third node up to date now, and not at their next periodic comparison. Once only.
+    /// Makes the other nodes synchronize the third one now, instead of at their next periodic comparison. Can only be
+    /// called once.
     pub async fn repair(&self) -> Result<(), BenchError> {
-        // A node that has lived so briefly may not have stored who the others are.
+        // A node that ran so briefly may not have stored its peers.
         let address = self.tell(2, "node id --quiet").await?;
         for at in [0, 1] {
             self.tell(at, &format!("node connect {address}")).await?;
         }
-        // `repair tables` leaves K2V out; a new version of the same layout has all tables compared.
+        // `repair tables` skips K2V, but a new version of the same layout triggers a comparison of all tables.
         self.tell(0, "layout apply --version 2").await.map(drop)
     }
 
-    /// How many items a node itself has.
+    /// Returns the number of items stored on a node.
     pub async fn items(&self, at: usize) -> Result<usize, BenchError> {
         let statistics = self.tell(at, "stats").await?;
         let items = statistics.split_whitespace().skip_while(|word| *word != "k2v_item").nth(1);
-        items.and_then(|count| count.parse().ok()).ok_or_else(|| wrong(format!("no items in {statistics}")))
+        items
+            .and_then(|count| count.parse().ok())
+            .ok_or_else(|| wrong(format!("no item count in Garage's statistics: {statistics}")))
     }
 
-    /// A connection to the first node.
+    /// Connects to the first node.
     pub async fn connect(&self) -> Result<Client, BenchError> {
         Client::connect(self.nodes[0].port, self.key.clone()).await
     }

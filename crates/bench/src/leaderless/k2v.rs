@@ -1,4 +1,4 @@
-//! The least that speaks K2V, with the signatures of AWS (version 4) that it demands. All items have one partition key.
+//! A minimal K2V client, with the AWS Signature Version 4 that K2V requires. All items share one partition key.
 
 use std::time::SystemTime;
 
@@ -15,17 +15,17 @@ use crate::{BenchError, wrong};
 pub const BUCKET: &str = "bench";
 pub const REGION: &str = "garage";
 const PARTITION: &str = "rows";
-/// The header that says which versions a read has seen, and a write replaces.
+/// The header that identifies the versions that a read returned and a write replaces.
 const TOKEN: &str = "x-garage-causality-token";
 
-/// What requests are signed with.
+/// The credentials for signing requests.
 #[derive(Clone)]
 pub struct Key {
     pub id: String,
     pub secret: String,
 }
 
-/// One connection.
+/// A K2V connection.
 pub struct Client {
     http: Http,
     key: Key,
@@ -36,18 +36,18 @@ impl Client {
         Ok(Client { http: Http::connect(port).await?, key })
     }
 
-    /// What a write has to show to replace an item; `None`: there is no such item.
+    /// Returns the causality token needed to replace an item, or `None` if the item does not exist.
     pub async fn token(&mut self, key: i32) -> Result<Option<HeaderValue>, BenchError> {
         let mut head = self.ask(Method::GET, Some(key), None, String::new()).await?;
         Ok(head.headers.remove(TOKEN))
     }
 
-    /// Sets an item. Without its token, what it had stays as a sibling.
+    /// Writes an item. Without its token, the old value is kept as a sibling.
     pub async fn put(&mut self, key: i32, value: String, token: Option<HeaderValue>) -> Result<(), BenchError> {
         self.ask(Method::PUT, Some(key), token, value).await.map(drop)
     }
 
-    /// Sets many new items.
+    /// Inserts a batch of new items.
     pub async fn load(&mut self, items: impl Iterator<Item = (i32, String)>) -> Result<(), BenchError> {
         let item = |(key, value): (i32, String)| {
             let value = base64::engine::general_purpose::STANDARD.encode(value);
@@ -56,7 +56,7 @@ impl Client {
         self.ask(Method::POST, None, None, items.map(item).collect::<serde_json::Value>().to_string()).await.map(drop)
     }
 
-    /// A request about an item, or about the bucket.
+    /// Sends a signed request for an item, or for the bucket if `key` is `None`.
     async fn ask(
         &mut self,
         method: Method,
@@ -90,11 +90,11 @@ impl Client {
         if head.status.is_success() || (method == Method::GET && head.status == StatusCode::NOT_FOUND) {
             return Ok(head);
         }
-        Err(wrong(format!("Garage answers {}: {}", head.status, body.escape_ascii())))
+        Err(wrong(format!("Garage returned {}: {}", head.status, body.escape_ascii())))
     }
 }
 
-/// As `20130524T000000Z`.
+/// Returns the current time in the format `20130524T000000Z`.
 fn now() -> Result<String, BenchError> {
     let seconds = SystemTime::UNIX_EPOCH.elapsed().map_err(wrong)?.as_secs();
     let (year, month, day) = civil_from_days((seconds / 86_400) as i64);
@@ -102,11 +102,11 @@ fn now() -> Result<String, BenchError> {
 }
 
 fn sha256(bytes: &[u8]) -> Vec<u8> {
-    let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("its name says so");
+    let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("the cipher suite is a TLS 1.3 suite");
     suite.common.hash_provider.hash(bytes).as_ref().to_vec()
 }
 
-/// RFC 2104.
+/// Computes HMAC-SHA256 as in RFC 2104.
 fn hmac(key: &[u8], message: &str) -> Vec<u8> {
     const BLOCK: usize = 64;
     let mut key = if key.len() > BLOCK { sha256(key) } else { key.to_vec() };

@@ -1,4 +1,4 @@
-//! Leaderless tables: what a write costs, what YCSB's workloads get, and how a copy catches up that was away.
+//! Benchmarks of leaderless tables: write latency, YCSB workloads, and catch-up after a replica's outage.
 //!
 //! Invariant: all processes run on this machine, and each flushes its commits to the same disk.
 
@@ -20,13 +20,13 @@ use super::servers::Server;
 use super::three::{counts, until};
 use super::{BenchError, wrong};
 
-/// The options of a table in one piece, with a copy at each node.
+/// The options for an unfragmented table with a replica on each node.
 const COPIES: &str = "sites = 'main, node2, node3'";
-/// So many rows a table begins with, numbered from 0.
+/// The initial number of rows in a table. Keys start at 0.
 const ROWS: i32 = 10_000;
-const NO_GARAGE: &str = "Garage was not found: install it, or name the program with --garage.";
+const NO_GARAGE: &str = "Garage was not found. Install it, or specify its path with --garage.";
 
-/// Runs it. `garage`: the program.
+/// Runs the benchmarks. `garage` is the path of the Garage executable.
 pub async fn run(options: &Options<'_>, garage: &Path, outage_seconds: u32) -> Result<Vec<Table>, BenchError> {
     let garage = garage::Program::find(garage)?;
     let span = Duration::from_secs(options.seconds.into()) / 10;
@@ -43,12 +43,13 @@ async fn connect(node: &Server) -> Result<tokio_postgres::Client, BenchError> {
     Ok(client)
 }
 
-/// With the server's words, which the error's own text leaves out.
+/// Converts a client error, including the server's message, which its `Display` omits.
 fn refusal(error: tokio_postgres::Error) -> BenchError {
     error.as_db_error().map_or_else(|| wrong(&error), wrong)
 }
 
-/// Waits until every copy of every table has all there is, so that one measurement's work is not left to the next. How long that took.
+/// Waits until all replicas of all tables are up to date, so that one measurement does not affect the next. Returns the
+/// time that this took.
 async fn catch_up(node: &Server) -> Result<Duration, BenchError> {
     let began = Instant::now();
     let behind = "SELECT count(*) FROM atoll.leaderless_copies WHERE NOT (reachable AND in_sync)";
@@ -57,7 +58,7 @@ async fn catch_up(node: &Server) -> Result<Duration, BenchError> {
     Ok(began.elapsed())
 }
 
-/// So many letters and digits, which nothing compresses much.
+/// Returns `length` random letters and digits, which compress poorly.
 fn random_text(length: usize) -> String {
     use rand::distr::{Alphanumeric, SampleString as _};
     Alphanumeric.sample_string(&mut rand::rng(), length)

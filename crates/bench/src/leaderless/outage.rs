@@ -1,7 +1,8 @@
-//! The third node is killed, the first is written at a steady rate, and the third is started again: how long it takes to catch up, and what it receives.
+//! Measures catch-up after an outage. The third node is killed, the first is written to at a steady rate, and the third
+//! is restarted. Reports the catch-up time and the bytes received.
 //!
-//! Invariant: only keys are written that the third node has never had, so it has caught up when it has as many rows as the first. The rows that it had
-//! stay as they are: to send those again would show.
+//! Invariant: only keys that the third node has never stored are written, so it has caught up when it has as many rows
+//! as the first. Its existing rows do not change, so resending them would show in the byte count.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -17,14 +18,14 @@ use crate::servers::{Process, Server};
 use crate::three::{ask, counts, nodes, until};
 use crate::{BenchError, wrong};
 
-/// Writes a second, of all clients together.
+/// Total writes per second of all clients.
 const RATE: u32 = 500;
 const CLIENTS: i32 = 10;
-/// The bytes of a row's key and value.
+/// The size of a row's key and value in bytes.
 const ROW: usize = size_of::<i32>() + VALUE;
 const GARAGE_PATIENCE: Duration = Duration::from_secs(60);
 
-/// What was written while the node was dead.
+/// The writes performed during the outage.
 struct Written {
     per_second: f64,
     distinct: usize,
@@ -32,13 +33,13 @@ struct Written {
 
 struct Figures {
     written: Written,
-    /// From the start of the process: until it answers, and until it has caught up, if it did.
+    /// The time from the restart until the node responds. The next field is the time until it has caught up, if it did.
     answers: Duration,
     has_all: Option<Duration>,
     received_bytes: Option<f64>,
 }
 
-/// Writes as many new keys as there are old ones, each again and again by chance.
+/// Repeatedly writes random keys from a new range that is as large as the existing one.
 async fn write(store: Store<'_>, span: Duration) -> Result<Written, BenchError> {
     let writers = try_join_all((0..CLIENTS).map(|_| store.connect())).await?;
     let began = Instant::now();
@@ -59,7 +60,7 @@ async fn write(store: Store<'_>, span: Duration) -> Result<Written, BenchError> 
 }
 
 fn process(node: &mut Server) -> Result<&mut Process, BenchError> {
-    node.process.as_mut().ok_or_else(|| wrong("the node was not started here"))
+    node.process.as_mut().ok_or_else(|| wrong("node was not started by the benchmark"))
 }
 
 async fn at_atoll(replication: &str, span: Duration, memory: u64) -> Result<Figures, BenchError> {
@@ -79,9 +80,9 @@ async fn at_atoll(replication: &str, span: Duration, memory: u64) -> Result<Figu
     let has_all = Some(began.elapsed());
 
     let received = ask(&nodes[2], "SELECT received_bytes FROM atoll.leaderless_copies WHERE site = 'node3'").await?;
-    // Its summary, and a row for each finding.
+    // VERIFY returns one summary row, plus one row for each finding.
     if ask(&nodes[0], "VERIFY TABLE kept").await?.len() != 1 {
-        return Err(wrong("the copies differ after the outage"));
+        return Err(wrong("replicas differ after the outage"));
     }
     Ok(Figures { written, answers, has_all, received_bytes: received.concat().parse().ok() })
 }
@@ -104,11 +105,11 @@ async fn at_garage(program: &Program, span: Duration) -> Result<Figures, BenchEr
     Ok(Figures { written, answers, has_all, received_bytes: None })
 }
 
-/// Runs it.
+/// Runs the benchmark.
 pub async fn run(garage: Option<&Program>, span: Duration, memory: u64) -> Result<Table, BenchError> {
-    term::say(format_args!("leaderless, outage: {span:?} at Atoll"));
+    term::say(format_args!("leaderless, outage: {span:?} on Atoll"));
     let leaderless = ("replication = 'leaderless'", at_atoll("replication = 'leaderless'", span, memory).await?);
-    term::say(format_args!("leaderless, outage: {span:?} beside it"));
+    term::say(format_args!("leaderless, outage: {span:?} on the comparison system"));
     let peer = match garage {
         Some(program) => ("Garage's K2V", at_garage(program, span).await?),
         None => {
@@ -118,13 +119,13 @@ pub async fn run(garage: Option<&Program>, span: Duration, memory: u64) -> Resul
     let mut table = Table::new(
         format!("Catching up after an outage of {span:?}"),
         &[
-            "at",
-            "writes a second",
+            "system",
+            "writes/s",
             "distinct rows",
-            "answers after, s",
-            "has all after, s",
+            "responds after, s",
+            "caught up after, s",
             "bytes received",
-            "of the rows' bytes",
+            "ratio to row bytes",
         ],
     );
     for (name, Figures { written, answers, has_all, received_bytes }) in [leaderless, peer] {
@@ -140,12 +141,14 @@ pub async fn run(garage: Option<&Program>, span: Duration, memory: u64) -> Resul
         ]);
     }
     table.note(format!(
-        "One of three nodes is killed, and another is given {RATE} writes a second, to rows of {ROW} bytes beside {} that do not change. Times count from \
-         the start of the new process.",
+        "One of three nodes is killed while another receives {RATE} writes per second to rows of {ROW} bytes. \
+{} other rows do not change. Times are measured from the restart.",
         term::thousands(ROWS as u64),
     ));
     table.note(match garage {
-        Some(_) => "Garage is made to compare its tables when the node answers; Atoll is told nothing.",
+        Some(_) => {
+            "Garage's table comparison is triggered manually once the node responds. Atoll catches up automatically."
+        }
         None => NO_GARAGE,
     });
     Ok(table)

@@ -1,4 +1,5 @@
-//! Keys and values at a table of Atoll or at Garage, so that one loop drives both. Clients come to the first node.
+//! A key-value interface over an Atoll table or Garage, so that one loop can drive both. Clients connect to the first
+//! node.
 
 use std::time::{Duration, Instant};
 
@@ -10,32 +11,32 @@ use crate::servers::Server;
 use crate::three::{ask, until};
 use crate::{BenchError, wrong};
 
-/// The bytes of a value.
+/// The size of a value in bytes.
 pub const VALUE: usize = 200;
 
-/// What takes writes.
+/// The store under test.
 #[derive(Clone, Copy)]
 pub enum Store<'a> {
-    /// The nodes of Atoll, and a table there.
+    /// Atoll's nodes and a table name.
     Table(&'a [Server], &'a str),
     Garage(&'a Garage<'a>),
 }
 
-/// What is known of the key that is written.
+/// Whether a write creates a new key or updates an existing one.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Write {
     Insert,
     Update,
 }
 
-/// One connection.
+/// A connection to a store.
 pub enum Writer {
     Sql { client: tokio_postgres::Client, insert: Statement, update: Statement },
     K2v(k2v::Client),
 }
 
 impl<'a> Store<'a> {
-    /// Makes and fills a table with these options.
+    /// Creates and fills a table with the given options.
     pub async fn table(nodes: &'a [Server], name: &'a str, options: &str) -> Result<Self, BenchError> {
         ask(&nodes[0], &format!("CREATE TABLE {name} (id int PRIMARY KEY, value text) WITH ({options})")).await?;
         let rows: Vec<String> = (0..ROWS).map(|id| format!("({id}, '{}')", random_text(VALUE))).collect();
@@ -46,7 +47,7 @@ impl<'a> Store<'a> {
         Ok(Store::Table(nodes, name))
     }
 
-    /// Fills Garage alike.
+    /// Fills Garage with the same amount of data.
     pub async fn garage(garage: &'a Garage<'a>) -> Result<Self, BenchError> {
         let mut client = garage.connect().await?;
         for some in (0..ROWS).collect::<Vec<_>>().chunks(1000) {
@@ -57,7 +58,7 @@ impl<'a> Store<'a> {
         Ok(store)
     }
 
-    /// Waits until all copies have what the first has; of Garage's it can only be known that they have as many items.
+    /// Waits until all replicas have caught up with the first. For Garage, only the item counts can be compared.
     pub async fn catch_up(self) -> Result<(), BenchError> {
         match self {
             Store::Table(nodes, _) => catch_up(&nodes[0]).await.map(drop),
@@ -75,7 +76,7 @@ impl<'a> Store<'a> {
         }
     }
 
-    /// Those of its nodes.
+    /// Returns the process IDs of the store's nodes.
     pub fn processes(self) -> Vec<Option<u32>> {
         match self {
             Store::Table(nodes, _) => nodes.iter().map(Server::process).collect(),
@@ -97,7 +98,7 @@ impl<'a> Store<'a> {
 }
 
 impl Writer {
-    /// Gives a key a new value: how long that took, without the read that Garage needs before an update.
+    /// Writes a new value and returns the latency, excluding the read that Garage needs before an update.
     pub async fn write(&mut self, write: Write, key: i32) -> Result<Duration, BenchError> {
         let value = random_text(VALUE);
         match self {
@@ -110,7 +111,7 @@ impl Writer {
                 let (statement, sent) = (if write == Write::Update { update } else { insert }, Instant::now());
                 match client.execute(&*statement, &[&key, &value]).await.map_err(refusal)? {
                     1 => Ok(sent.elapsed()),
-                    count => Err(wrong(format!("a write of the key {key} has changed {count} rows"))),
+                    count => Err(wrong(format!("write of key {key} changed {count} rows"))),
                 }
             }
         }

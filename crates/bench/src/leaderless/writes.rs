@@ -1,6 +1,6 @@
-//! What one client's write costs: in time at the client, and in processor time at its node and at the two that follow.
+//! Measures the cost of a single client's writes: client latency, and CPU time on its node and on the two followers.
 //!
-//! Invariant: the followers have caught up before their time is read.
+//! Invariant: the followers have caught up before their CPU time is read.
 
 use std::ops::RangeFrom;
 use std::time::{Duration, Instant};
@@ -15,20 +15,21 @@ use crate::report::{Table, median, ratio};
 use crate::servers::processor_seconds;
 use crate::three::nodes;
 
-/// What the rounds at one store have shown.
+/// The measurements of all rounds for one store.
 struct Figures {
-    /// For the rows that are inserted.
+    /// The unused keys for inserts.
     keys: RangeFrom<i32>,
-    /// The median of each round, in milliseconds.
+    /// The median latency of each round, in milliseconds.
     inserts: Vec<f64>,
     updates: Vec<f64>,
-    /// How many rows were inserted, and the seconds that the first node and the others have spent meanwhile.
+    /// The total number of inserted rows. The next two fields are the CPU seconds spent on them by the client's node
+    /// and by the other nodes.
     inserted: usize,
     own: f64,
     others: f64,
 }
 
-/// Has one client write for so long: the milliseconds of each write.
+/// Writes with one client for `span`. Returns the latency of each write in milliseconds.
 async fn once(
     store: Store<'_>,
     write: Write,
@@ -67,14 +68,14 @@ impl Figures {
     }
 }
 
-/// Runs it.
+/// Runs the leaderless write benchmark.
 pub async fn run(program: Option<&Program>, rounds: u32, span: Duration, memory: u64) -> Result<Table, BenchError> {
     let nodes = nodes(memory).await?;
     let leaderless = |more: &str| format!("replication = 'leaderless', {more}");
     let mut stores = vec![];
     for (name, table, options) in [
-        ("a plain table", "plain", "sites = 'main'".to_owned()),
-        ("leaderless, one copy", "single", leaderless("sites = 'main'")),
+        ("plain table", "plain", "sites = 'main'".to_owned()),
+        ("leaderless, one replica", "single", leaderless("sites = 'main'")),
         ("leaderless, write_quorum = 1", "w1", leaderless(COPIES)),
         ("leaderless, write_quorum = 2", "w2", leaderless(&format!("{COPIES}, write_quorum = 2"))),
         ("replication = 'all'", "copied", format!("{COPIES}, replication = 'all'")),
@@ -97,8 +98,16 @@ pub async fn run(program: Option<&Program>, rounds: u32, span: Duration, memory:
     }
 
     let mut table = Table::new(
-        "Writes of one client",
-        &["at", "INSERT, ms", "of plain", "UPDATE, ms", "of plain", "its node, µs an INSERT", "the two others, µs"],
+        "Single-client writes",
+        &[
+            "store",
+            "INSERT, ms",
+            "vs. plain",
+            "UPDATE, ms",
+            "vs. plain",
+            "client's node, µs per INSERT",
+            "other nodes, µs per INSERT",
+        ],
     );
     let medians = |figures: &Figures| [median(&figures.inserts), median(&figures.updates)];
     let plain = medians(&stores[0].2);
@@ -116,12 +125,16 @@ pub async fn run(program: Option<&Program>, rounds: u32, span: Duration, memory:
         ]);
     }
     table.note(format!(
-        "Median of {rounds} rounds of {span:.1?}, in turn: {VALUE} bytes under one key, by a prepared statement. Three copies unless it says otherwise; \
-         the plain table lies at the client's node of the same cluster. The last two columns are processor time, with what nodes do when idle: \
-         here the others take it, and the disk, from the client's node."
+        "Median of {rounds} alternating rounds of {span:.1?}. Each write stores {VALUE} bytes under one key \
+with a prepared statement. Tables have three replicas unless noted, and the plain table is on the \
+client's node in the same cluster. The last two columns are CPU time, including idle work. All nodes \
+share this machine's CPUs and disk."
     ));
     table.note(match program {
-        Some(_) => "Garage flushes each commit (LMDB, metadata_fsync), and checks a signature of each request. The read that its update needs is not counted.",
+        Some(_) => {
+            "Garage flushes each commit (LMDB, metadata_fsync) and verifies a signature on each request. \
+The read that precedes its update is not counted."
+        }
         None => NO_GARAGE,
     });
     Ok(table)

@@ -1,6 +1,6 @@
-//! The workloads A, B, C and E of YCSB, with clients at all three nodes.
+//! YCSB workloads A, B, C and E, with clients on all three nodes.
 //!
-//! (Cooper, Silberstein, Tam, Ramakrishnan, Sears, *Benchmarking Cloud Serving Systems with YCSB*, SoCC 2010.)
+//! See Cooper, Silberstein, Tam, Ramakrishnan and Sears, *Benchmarking Cloud Serving Systems with YCSB*, SoCC 2010.
 
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ use crate::three::{ask, nodes};
 use crate::{BenchError, wrong};
 
 const CLIENTS: usize = 12;
-/// A row has so many fields, of so many bytes.
+/// Number of fields per row.
 const FIELDS: usize = 10;
 const FIELD: usize = 100;
-/// The rows of a scan, at most.
+/// Maximum number of rows per scan.
 const SCAN: i64 = 100;
 
 #[derive(Clone, Copy)]
@@ -30,7 +30,7 @@ enum Operation {
     Insert,
 }
 
-/// Its name; what is mostly done; what else, and which share that has.
+/// A workload: its name, main operation, secondary operation, and the share of the secondary one.
 type Workload = (&'static str, Operation, Operation, f64);
 
 const WORKLOADS: [Workload; 4] = [
@@ -40,18 +40,18 @@ const WORKLOADS: [Workload; 4] = [
     ("E, scans and 5 % inserts", Operation::Scan, Operation::Insert, 0.05),
 ];
 
-/// Each with its options.
+/// The tables under test and their options.
 const TABLES: [(&str, &str); 3] = [
     ("w1r1", "replication = 'leaderless'"),
     ("w2r2", "replication = 'leaderless', write_quorum = 2, read_quorum = 2"),
     ("copied", "replication = 'all', read_balance = 'nearest'"),
 ];
 
-/// Chooses keys: for each rank, the weight of all up to it.
+/// A key distribution, stored as the cumulative weight of each rank.
 struct Keys(Vec<f64>);
 
 impl Keys {
-    /// The key of rank r has the weight 1 / r to the power of `skew`.
+    /// Creates a distribution in which the key of rank r has weight `1 / r^skew`.
     fn new(skew: f64) -> Keys {
         let add = |sum: &mut f64, rank: i32| {
             *sum += f64::from(rank).powf(-skew);
@@ -60,27 +60,27 @@ impl Keys {
         Keys((1..=ROWS).scan(0.0, add).collect())
     }
 
-    /// The key at a point from 0 to 1.
+    /// Returns the key at quantile `point`, between 0 and 1.
     fn at(&self, point: f64) -> i32 {
         let weight = point * self.0[self.0.len() - 1];
         let rank = self.0.partition_point(|sum| *sum < weight) as i32;
-        // A prime, so that the popular keys are not neighbours.
+        // Multiply by a prime, so that popular keys are not adjacent.
         rank * 7919 % ROWS
     }
 }
 
-/// The values of a row's fields, as SQL.
+/// Returns random field values for a row, as SQL.
 fn fields() -> String {
     [(); FIELDS].map(|()| format!("'{}'", random_text(FIELD))).join(", ")
 }
 
-/// One connection, for one table.
+/// A connection with the prepared statements for one table.
 struct Session {
     client: tokio_postgres::Client,
     read: Statement,
     scan: Statement,
     insert: Statement,
-    /// One for each field.
+    /// One UPDATE per field.
     updates: Vec<Statement>,
 }
 
@@ -110,11 +110,11 @@ impl Session {
                 self.client.execute(&self.insert, &[&NEXT.fetch_add(1, Ordering::Relaxed), &random_text(FIELD)]).await
             }
         };
-        if rows.map_err(refusal)? > 0 { Ok(()) } else { Err(wrong(format!("the key {key} is not found"))) }
+        if rows.map_err(refusal)? > 0 { Ok(()) } else { Err(wrong(format!("key {key} was not found"))) }
     }
 }
 
-/// Has all work for so long: operations a second.
+/// Runs a workload on all sessions for `span`. Returns operations per second.
 async fn once(sessions: &[Session], workload: Workload, keys: &Keys, span: Duration) -> Result<f64, BenchError> {
     let ((_, mostly, other, share), began) = (workload, Instant::now());
     let work = async |session: &Session| {
@@ -128,7 +128,7 @@ async fn once(sessions: &[Session], workload: Workload, keys: &Keys, span: Durat
     Ok(try_join_all(sessions.iter().map(work)).await?.iter().sum::<f64>() / began.elapsed().as_secs_f64())
 }
 
-/// Runs it.
+/// Runs the YCSB benchmark.
 pub async fn run(rounds: u32, span: Duration, memory: u64) -> Result<Table, BenchError> {
     let (nodes, mut sessions) = (nodes(memory).await?, vec![]);
     let columns = (0..FIELDS).map(|field| format!("field{field} text")).collect::<Vec<_>>().join(", ");
@@ -143,8 +143,9 @@ pub async fn run(rounds: u32, span: Duration, memory: u64) -> Result<Table, Benc
     }
     catch_up(&nodes[0]).await?;
 
-    let head = ["workload", "keys", "quorums of 1", "quorums of 2", "replication = 'all'", "1 to 'all'", "2 to 'all'"];
-    let (mut table, mut longest) = (Table::new("YCSB, operations a second", &head), Duration::ZERO);
+    let head =
+        ["workload", "keys", "quorums of 1", "quorums of 2", "replication = 'all'", "1 vs. 'all'", "2 vs. 'all'"];
+    let (mut table, mut longest) = (Table::new("YCSB, operations per second", &head), Duration::ZERO);
     for workload in WORKLOADS {
         for (distribution, keys) in [("uniform", Keys::new(0.0)), ("zipfian", Keys::new(0.99))] {
             term::say(format_args!("leaderless, YCSB: {}, {distribution}", workload.0));
@@ -161,9 +162,10 @@ pub async fn run(rounds: u32, span: Duration, memory: u64) -> Result<Table, Benc
         }
     }
     table.note(format!(
-        "Median of {rounds} rounds of {span:.1?}, in turn: {} rows of {FIELDS} fields of {FIELD} bytes with a copy at each of three nodes, {CLIENTS} clients spread \
-         over them, prepared statements, scans of 1 to {SCAN} rows. Quorums are those of reads and of writes; 'all' reads the nearest copy. After a round \
-         all copies had caught up within {longest:.2?}.",
+        "Median of {rounds} alternating rounds of {span:.1?}. {} rows of {FIELDS} fields of {FIELD} bytes, \
+replicated on three nodes; {CLIENTS} clients spread over the nodes; prepared statements; scans of 1 to \
+{SCAN} rows. Quorums apply to both reads and writes, and 'all' reads the nearest replica. After each \
+round, all replicas caught up within {longest:.2?}.",
         term::thousands(ROWS as u64),
     ));
     Ok(table)
@@ -181,7 +183,7 @@ mod tests {
             hits
         };
         assert!(hits(0.0).iter().all(|hits| *hits == 1));
-        // The weights of 10,000 ranks add up to 10.22.
+        // The weights of the 10,000 ranks sum to 10.22.
         assert_eq!(hits(0.99)[0], 978);
     }
 }

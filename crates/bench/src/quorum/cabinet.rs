@@ -1,6 +1,7 @@
-//! Cabinet beside majority, where members are at unequal distances.
+//! Compares Cabinet with majority quorums when members have unequal latencies.
 //!
-//! Invariant: there is one client, and the members are databases of one server, so that waiting is measured and not the processors.
+//! Invariant: there is one client, and the members are databases of one server, so the benchmark measures waiting time
+//! rather than CPU time.
 
 use std::io;
 use std::time::Duration;
@@ -19,16 +20,16 @@ use crate::pgbench::Options;
 use crate::report::{Table, median, ratio};
 use crate::servers::Server;
 
-/// How much longer the round trip to each member is than to the one before. The leader is the first, and has no delay.
+/// Additional round-trip time for each successive member. The first member is the leader and has no delay.
 const STEP: Duration = Duration::from_millis(4);
 
-/// Runs it.
+/// Runs the Cabinet benchmark.
 pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let settings = ["max_prepared_transactions=100", "max_connections=300"];
     let server = Server::postgres(Some(options.bin), &settings).await?;
     let span = Duration::from_secs(options.seconds.into()) * 3 / 20;
-    let header = ["members", "majority, ms", "cabinet, ms", "times as fast"];
-    let mut table = Table::new("Cabinet with one failure beside majority", &header);
+    let header = ["members", "majority, ms", "cabinet, ms", "speedup"];
+    let mut table = Table::new("Cabinet (tolerating one failure) vs. majority", &header);
     for size in [3, 5, 7] {
         let (mut proxies, mut members) = (JoinSet::new(), vec![]);
         let atoll = Server::atoll().await?;
@@ -54,17 +55,18 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
         table.row([size.to_string(), format!("{majority:.1}"), format!("{cabinet:.1}"), ratio(majority, cabinet)]);
     }
     table.note(format!(
-        "Median of {} rounds of {span:.1?}, in turn: one client updates single rows. The members are databases of one PostgreSQL server, behind proxies \
-         that add nothing to a round trip to the leader, {STEP:?} to the first follower, twice that to the second, and so on.",
+        "Median of {} alternating rounds of {span:.1?}: one client updates single rows. The members are \
+databases of one PostgreSQL server. Proxies add no delay for the leader, {STEP:?} per round trip for \
+the first follower, twice that for the second, and so on.",
         options.rounds
     ));
     Ok(table)
 }
 
-/// Leads connections to a port, where what they say arrives so much later.
+/// Proxies connections to `port`, delaying client-to-server traffic by `by`.
 async fn delay(listener: TcpListener, port: u16, by: Duration) {
     while let Ok((client, _)) = listener.accept().await {
-        // A connection that fails ends, which its client sees.
+        // Errors are ignored. The client sees the connection close.
         tokio::spawn(carry(client, port, by));
     }
 }
@@ -74,7 +76,7 @@ async fn carry(mut client: TcpStream, port: u16, by: Duration) -> io::Result<()>
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
-    // Many pieces may be on their way at once, as on a long line.
+    // Several chunks can be in flight at once, as on a high-latency link.
     let (line, mut on_the_line) = mpsc::channel(1024);
     let send = async move {
         let mut piece = vec![0; 64 << 10];
@@ -87,7 +89,7 @@ async fn carry(mut client: TcpStream, port: u16, by: Duration) -> io::Result<()>
     };
     let arrive = async {
         while let Some((due, piece)) = on_the_line.recv().await {
-            // The timer would round no time up to a millisecond.
+            // Skip the timer, which would round a zero delay up to a millisecond.
             if !by.is_zero() {
                 tokio::time::sleep_until(due).await;
             }

@@ -1,6 +1,6 @@
-//! Three members of etcd, and the least that speaks to them: gRPC's `Put`, encoded by hand.
+//! A three-member etcd cluster, and a minimal client with a hand-encoded gRPC `Put`.
 //!
-//! Invariant: etcd has its default settings, so it flushes what it acknowledges.
+//! Invariant: etcd runs with its default settings, so acknowledged writes are durable.
 
 use std::io;
 use std::path::Path;
@@ -19,16 +19,16 @@ use crate::http::Http;
 use crate::servers::Process;
 use crate::{BenchError, wrong};
 
-/// The cluster.
+/// A running etcd cluster.
 pub struct Etcd {
-    /// As it says itself.
+    /// The version that etcd reports.
     pub version: String,
-    /// Where each member takes clients.
+    /// The client port and process of each member.
     members: Vec<(u16, Process)>,
 }
 
 impl Etcd {
-    /// Starts it. `None`: there is no such program.
+    /// Starts the cluster. Returns `None` if the program is not installed.
     pub fn start(program: &Path) -> Result<Option<Etcd>, BenchError> {
         let said = match Command::new(program).arg("--version").output() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -46,13 +46,13 @@ impl Etcd {
             command.args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)]);
             command.args(["--listen-client-urls", &url(port), "--advertise-client-urls", &url(port)]);
             command.arg("--data-dir").arg(data.path().join("data")).stderr(Stdio::null());
-            // Asked to end, a leader would wait for others to take over.
+            // Stop with SIGKILL, because on a graceful shutdown the leader waits to transfer leadership.
             members.push((port, Process::start(command, "-KILL", data)?));
         }
         Ok(Some(Etcd { version, members }))
     }
 
-    /// Where its leader takes clients.
+    /// Returns the leader's client port.
     pub async fn leader(&self) -> Result<u16, BenchError> {
         until(async || {
             for (port, _) in &self.members {
@@ -67,7 +67,7 @@ impl Etcd {
     }
 }
 
-/// One connection.
+/// A connection to an etcd member.
 pub struct Client(SendRequest<Full<Bytes>>);
 
 impl Client {
@@ -86,16 +86,16 @@ impl Client {
         self.0.ready().await.map_err(wrong)?;
         let (head, body) = self.0.send_request(request).await.map_err(wrong)?.into_parts();
         let body = body.collect().await.map_err(wrong)?;
-        // A refusal has no body, and its status in the head.
+        // An error response has no body, and its status is in the headers.
         let end = body.trailers().unwrap_or(&head.headers);
         let is_done = end.get("grpc-status").is_some_and(|status| status == "0");
-        if is_done { Ok(()) } else { Err(wrong(format!("etcd refuses a put: {end:?}"))) }
+        if is_done { Ok(()) } else { Err(wrong(format!("etcd rejected a put: {end:?}"))) }
     }
 }
 
-/// A gRPC frame with the fields 1 and 2, each short enough for a length of one byte.
+/// Encodes a gRPC frame with fields 1 and 2. Each must be short enough for a one-byte length.
 fn put_request(key: &[u8], value: &[u8]) -> Vec<u8> {
-    assert!(key.len().max(value.len()) < 128, "keys and values are short");
+    assert!(key.len().max(value.len()) < 128, "key and value must be shorter than 128 bytes");
     let message = [&[0x0a, key.len() as u8], key, &[0x12, value.len() as u8], value].concat();
     [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()
 }

@@ -1,6 +1,7 @@
-//! For how long a group takes no writes after `kill -9` of its leader.
+//! Measures how long a group rejects writes after `kill -9` of its leader.
 //!
-//! Invariant: before each kill all three members count and have caught up, and the client is connected to a process that survives it.
+//! Invariant: before each kill, all three members are voting and caught up, and the client is connected to a process
+//! that survives the kill.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -21,11 +22,10 @@ const SERVER_SITES: [&str; 3] = ["m1", "m2", "m3"];
 const WRITE: &str = "UPDATE kept SET value = md5(value) WHERE id = 1";
 const LEADER: &str = "SELECT leader FROM atoll.groups";
 
-/// Runs it.
+/// Runs the failover benchmark.
 pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let kills = 3 * options.rounds;
-    let mut table =
-        Table::new("Time without writes after kill -9 of the leader", &["members", "median, ms", "worst, ms"]);
+    let mut table = Table::new("Write downtime after kill -9 of the leader", &["members", "median, ms", "worst, ms"]);
     let mut row = |name: &str, gaps: Vec<f64>| {
         let worst = gaps.iter().copied().fold(0.0, f64::max);
         table.row([name.to_owned(), format!("{:.0}", median(&gaps)), format!("{worst:.0}")]);
@@ -47,15 +47,16 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let others = [&nodes[1], &nodes[2], &nodes[0]];
     row("three nodes", gaps(NODE_SITES, &mut processes, others, kills).await?);
     table.note(format!(
-        "{kills} kills each, with default settings: the longest time between two acknowledged updates of one client, until another member leads."
+        "{kills} kills each, with default settings. Downtime is the longest gap between two acknowledged \
+updates of one client, measured until another member is the leader."
     ));
     if programs.is_none() {
-        table.note("MariaDB's programs were not found.");
+        table.note("The MariaDB binaries were not found.");
     }
     Ok(table)
 }
 
-/// `members`: each with its URL.
+/// Measures failover with external database servers as members, each given with its URL.
 async fn of_servers(engine: &str, members: Vec<(String, Process)>, kills: u32) -> Result<Vec<f64>, BenchError> {
     let (urls, mut processes): (Vec<String>, Vec<Process>) = members.into_iter().unzip();
     let atoll = Server::atoll().await?;
@@ -66,7 +67,8 @@ async fn of_servers(engine: &str, members: Vec<(String, Process)>, kills: u32) -
     gaps(SERVER_SITES, &mut processes, [&atoll; 3], kills).await
 }
 
-/// Kills whoever leads, so many times: the milliseconds without writes. `survivors`: whom to ask while each of the sites is dead.
+/// Kills the current leader `kills` times and returns each downtime in milliseconds. `survivors` has the server to
+/// query while the corresponding site is down.
 async fn gaps(
     sites: [&str; 3],
     processes: &mut [Process],
@@ -80,13 +82,13 @@ async fn gaps(
         term::say(format_args!("quorum, failover: kill {kill} of {kills}"));
         for survivor in survivors {
             until(async || {
-                // Again and again: PostgreSQL does not start while children of its last run are there.
+                // Retry the restart, because PostgreSQL does not start while child processes of its previous run exist.
                 processes.iter_mut().try_for_each(Process::revive)?;
                 counts(survivor, well, sites.len()).await
             })
             .await?;
         }
-        // So that the kill comes at any moment between two heartbeats.
+        // Randomize the time of the kill relative to the heartbeats.
         tokio::time::sleep(Duration::from_millis(rand::random_range(300..800))).await;
         let leader = ask(survivors[0], LEADER).await?.concat();
         let at = sites.iter().position(|site| *site == leader).ok_or_else(|| wrong("the group has no leader"))?;
@@ -104,14 +106,14 @@ async fn gap(atoll: &Server, leader: &str, process: &mut Process) -> Result<Dura
     loop {
         match client.query(WRITE).await {
             Err(error) if killed.elapsed() > PATIENCE => return Err(error.into()),
-            Ok(_) if killed.elapsed() > PATIENCE => return Err(wrong(format!("{leader} still leads"))),
+            Ok(_) if killed.elapsed() > PATIENCE => return Err(wrong(format!("{leader} is still the leader"))),
             Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
             Ok(_) => {
                 longest = longest.max(std::mem::replace(&mut written, Instant::now()).elapsed());
                 if is_replaced {
                     return Ok(longest);
                 }
-                // The children of a PostgreSQL may serve for a moment longer.
+                // PostgreSQL's child processes may keep serving briefly after the kill.
                 let now =
                     client.query(LEADER).await.ok().and_then(|found| Some(found.rows.first()?.get(0)?.into_owned()));
                 is_replaced = now.is_some_and(|now| now != leader);
@@ -120,7 +122,7 @@ async fn gap(atoll: &Server, leader: &str, process: &mut Process) -> Result<Dura
     }
 }
 
-/// MariaDB's packages put the server where only root looks.
+/// Finds a program in `PATH` or `/usr/sbin`, where MariaDB's packages install the server.
 fn program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
@@ -129,13 +131,13 @@ fn program(name: &str) -> Option<PathBuf> {
         .find(|file| file.exists())
 }
 
-/// Starts a fresh MariaDB with default settings, and does not wait for it: its URL, and the process.
+/// Starts a new MariaDB server with default settings, without waiting for it. Returns its URL and process.
 fn mariadb(install: &Path, server: &Path) -> Result<(String, Process), BenchError> {
     let (data, port, password) = (TempDir::with_prefix("atoll-bench-mariadb-")?, free_port()?, rand::random::<u64>());
     let account = postgres_user(data.path())?;
     let command = |program: &Path| {
         let mut command = Command::new(program);
-        // It refuses root as PostgreSQL does.
+        // Like PostgreSQL, MariaDB refuses to run as root.
         if let Some((uid, gid)) = account {
             command.uid(uid).gid(gid);
         }

@@ -1,6 +1,7 @@
-//! Writes of single rows at three nodes: in a replica group, beside `replication = 'all'` and beside etcd.
+//! Measures single-row writes on three nodes, comparing a replica group with `replication = 'all'` and with etcd.
 //!
-//! Invariant: the same loop drives all of them, each client by a connection of its own to the leader, with keys that no other client uses.
+//! Invariant: the same loop drives all stores. Each client has its own connection to the leader, and keys that no other
+//! client uses.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,15 +17,15 @@ use crate::report::{Table, median, ratio};
 use crate::servers::{Server, processor_seconds};
 use crate::{BenchError, wrong};
 
-/// Clients of the measurement of throughput.
+/// Number of clients in the throughput measurement.
 const MANY: usize = 64;
 
-/// What takes writes.
+/// The system under test.
 #[derive(Clone, Copy)]
 pub enum Store<'a> {
-    /// A table at Atoll.
+    /// An Atoll table.
     Table(&'a Server, &'a str),
-    /// The member of etcd at a port.
+    /// The etcd member at this port.
     Etcd(u16),
 }
 
@@ -51,22 +52,22 @@ impl Writer {
             Writer::Etcd(client) => client.put(&key.to_be_bytes(), value.as_bytes()).await,
             Writer::Sql(client, update) => match client.execute(&*update, &[&key, &value]).await {
                 Ok(1) => Ok(()),
-                other => Err(wrong(format!("an update of one row: {other:?}"))),
+                other => Err(wrong(format!("expected the update to affect one row: {other:?}"))),
             },
         }
     }
 }
 
-/// What one round has shown.
+/// The results of one round.
 pub struct Figures {
-    /// The median of a write.
+    /// The median write latency.
     pub latency_ms: f64,
     per_second: f64,
-    /// The processor time of this process for a write.
+    /// This process's CPU time per write.
     client_us: f64,
 }
 
-/// Has so many clients write for so long.
+/// Writes with `clients` clients for `span`.
 pub async fn once(store: Store<'_>, clients: usize, span: Duration) -> Result<Figures, BenchError> {
     let writers = try_join_all((0..clients).map(|_| Writer::connect(store))).await?;
     let used = || processor_seconds(Some(std::process::id()));
@@ -86,7 +87,7 @@ pub async fn once(store: Store<'_>, clients: usize, span: Duration) -> Result<Fi
     Ok(Figures { latency_ms: median(&latencies), per_second, client_us })
 }
 
-/// Runs it.
+/// Runs the write benchmark.
 pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError> {
     let (etcd, nodes, sites) = (Etcd::start(etcd)?, nodes(options.memory).await?, NODE_SITES.join(", "));
     create_group(&nodes[0], "grouped", &sites, "").await?;
@@ -113,13 +114,13 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
         |rounds: &Vec<[f64; 3]>| [0, 1, 2].map(|at| median(&rounds.iter().map(|f| f[at]).collect::<Vec<_>>()));
     let medians: Vec<[f64; 3]> = measured.iter().map(medians).collect();
     let mut table = Table::new(
-        "Writes of single rows with three copies",
+        "Single-row writes with three replicas",
         &[
-            "at",
+            "store",
             "one client, ms",
-            "many clients, writes a second",
-            "the group's are",
-            "the client's processor, µs a write",
+            "many clients, writes per second",
+            "replica group's ratio",
+            "client CPU, µs per write",
         ],
     );
     for ((name, _), [latency, rate, client]) in stores.into_iter().zip(&medians) {
@@ -132,13 +133,14 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
         ]);
     }
     table.note(format!(
-        "Median of {} rounds of {span:.1?}, in turn: 64 bytes under one of {} keys, by a prepared UPDATE or by gRPC's Put; many are {MANY}, each with \
-         a connection to the leader. The clients share the processors with the three servers: the last column is what they take.",
+        "Median of {} alternating rounds of {span:.1?}. Each write stores 64 bytes under one of {} keys, with \
+a prepared UPDATE or a gRPC Put. Throughput uses {MANY} clients, each with a connection to the leader. \
+The clients share the CPUs with the three servers, and the last column shows their usage.",
         options.rounds,
         term::thousands(ROWS as u64),
     ));
     if etcd.is_none() {
-        table.note("etcd was not found: install it, or name the program with --etcd.");
+        table.note("etcd was not found. Install it, or specify its path with --etcd.");
     }
     Ok(table)
 }

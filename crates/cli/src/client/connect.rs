@@ -1,4 +1,4 @@
-//! Connection strings, connecting, authentication, cancelling.
+//! Connection strings, connection setup, authentication and cancel requests.
 
 use std::io;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::{Client, ClientError, ServerError, Stream};
 
-/// How long a host may take to accept a connection.
+/// Default timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A server, and who connects to it.
+/// Connection parameters: the server address, credentials and TLS options.
 #[derive(Clone, Debug)]
 pub struct Target {
     config: tokio_postgres::Config,
@@ -49,8 +49,8 @@ impl std::fmt::Display for Address {
 }
 
 impl Target {
-    /// Reads a connection string: a URL or `key=value` pairs, as libpq takes them. What it leaves out is
-    /// `postgres://atoll@127.0.0.1:5433/atoll`; a password may also come from `PGPASSWORD`.
+    /// Parses a libpq connection string, either a URL or `key=value` pairs. Omitted parts default to
+    /// `postgres://atoll@127.0.0.1:5433/atoll`. The password may also come from `PGPASSWORD`.
     pub fn parse(url: &str) -> Result<Self, ClientError> {
         let refuse = |reason: String| ClientError::Url { url: hide_password(url), reason };
         let (tls, rest) = tls::Options::take(url).map_err(refuse)?;
@@ -68,7 +68,7 @@ impl Target {
             None => Address::Tcp("127.0.0.1".into(), port),
         };
         if config.get_hosts().len() > 1 {
-            return Err(refuse("give one host".into()));
+            return Err(refuse("multiple hosts are not supported".into()));
         }
         let password = config
             .get_password()
@@ -82,22 +82,22 @@ impl Target {
         Self { date_style: Some(date_style), ..self }
     }
 
-    /// What the user shows, if anything.
+    /// Returns the password, if any.
     pub fn password(&self) -> Option<&[u8]> {
         self.password.as_deref()
     }
 
-    /// The name of the database.
+    /// Returns the database name.
     pub fn database(&self) -> &str {
         self.config.get_dbname().unwrap_or("atoll")
     }
 
-    /// The name of the user.
+    /// Returns the user name.
     pub fn user(&self) -> &str {
         self.config.get_user().unwrap_or("atoll")
     }
 
-    /// Host and port, for messages.
+    /// Returns the host and port, for use in messages.
     pub fn address(&self) -> String {
         self.address.to_string()
     }
@@ -117,11 +117,11 @@ impl Target {
         let timeout = self.config.get_connect_timeout().copied().unwrap_or(CONNECT_TIMEOUT);
         match tokio::time::timeout(timeout, opening).await {
             Ok(opened) => opened.map_err(|e| refuse(e.to_string())),
-            Err(_) => Err(refuse(format!("no answer in {} s", timeout.as_secs()))),
+            Err(_) => Err(refuse(format!("timed out after {} s", timeout.as_secs()))),
         }
     }
 
-    /// Encrypts the connection, if the server can and the connection string does not forbid it.
+    /// Negotiates TLS if the server supports it and `sslmode` allows it.
     async fn encrypt(&self, mut stream: TcpStream, host: &str) -> io::Result<Box<dyn Stream>> {
         let mode = self.config.get_ssl_mode();
         if mode == SslMode::Disable {
@@ -130,7 +130,7 @@ impl Target {
         let mut request = BytesMut::new();
         frontend::ssl_request(&mut request);
         stream.write_all(&request).await?;
-        // One byte alone: what an attacker has sent beside it must not be taken for the server's.
+        // Read exactly one byte, so that plaintext injected after it is not treated as coming from the server.
         match stream.read_u8().await? {
             b'S' => {
                 let config = self.tls.client_config().map_err(io::Error::other)?;
@@ -138,9 +138,7 @@ impl Target {
                 let connector = TlsConnector::from(Arc::new(config));
                 Ok(Box::new(connector.connect(name, stream).await?))
             }
-            _ if mode == SslMode::Require => {
-                Err(io::Error::other("the server does not encrypt, and sslmode requires it"))
-            }
+            _ if mode == SslMode::Require => Err(io::Error::other("server does not support SSL, but SSL was required")),
             _ => Ok(Box::new(stream)),
         }
     }
@@ -192,13 +190,13 @@ impl Target {
             self.password.as_deref().ok_or_else(|| ClientError::Connect {
                 address: self.address.to_string(),
                 reason: format!(
-                    "the server asks for the password of {}: put it into the URL or into PGPASSWORD",
+                    "password is required for user \"{}\"; specify it in the URL or in PGPASSWORD",
                     self.user()
                 ),
             })
         };
         let mut scram: Option<sasl::ScramSha256> = None;
-        let no_dialogue = || ClientError::Unexpected("an answer to an authentication that was not begun");
+        let no_dialogue = || ClientError::Unexpected("SASL message received before the exchange started");
         loop {
             match client.message().await? {
                 Message::AuthenticationOk => return Ok(()),
@@ -211,7 +209,9 @@ impl Target {
                 }
                 Message::AuthenticationSasl(body) => {
                     if !body.mechanisms().any(|m| Ok(m == sasl::SCRAM_SHA_256))? {
-                        return Err(ClientError::Unexpected("no SASL mechanism that this client knows"));
+                        return Err(ClientError::Unexpected(
+                            "none of the server's SASL authentication mechanisms are supported",
+                        ));
                     }
                     let dialogue = sasl::ScramSha256::new(need()?, sasl::ChannelBinding::unsupported());
                     frontend::sasl_initial_response(sasl::SCRAM_SHA_256, dialogue.message(), &mut client.output)?;
@@ -230,7 +230,7 @@ impl Target {
                 }
                 Message::NoticeResponse(_) => {}
                 _ => {
-                    return Err(ClientError::Unexpected("an authentication method that this client does not know"));
+                    return Err(ClientError::Unexpected("authentication method is not supported"));
                 }
             }
             client.flush().await?;
@@ -238,7 +238,7 @@ impl Target {
     }
 }
 
-/// What cancels the running statement of a connection.
+/// A handle for cancelling the running statement of a connection.
 #[derive(Clone, Debug)]
 pub struct CancelToken {
     target: Target,
@@ -247,13 +247,13 @@ pub struct CancelToken {
 }
 
 impl CancelToken {
-    /// Asks the server to cancel; the statement then fails with 57014, or has just ended.
+    /// Sends a cancel request. The statement fails with 57014 unless it has already finished.
     pub async fn cancel(&self) -> Result<(), ClientError> {
         let mut stream = self.target.open().await?;
         let mut request = BytesMut::new();
         frontend::cancel_request(self.process, self.secret, &mut request);
         stream.write_all(&request).await?;
-        // The server closes the connection once it has acted.
+        // The server closes the connection after processing the request.
         let _ = stream.read(&mut [0]).await?;
         Ok(())
     }

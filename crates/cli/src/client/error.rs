@@ -1,4 +1,4 @@
-//! What can go wrong with a connection, and the errors and notices of a server.
+//! Client errors, and errors and notices from the server.
 
 use std::fmt;
 use std::io;
@@ -6,33 +6,33 @@ use std::io;
 use fallible_iterator::FallibleIterator;
 use postgres_protocol::message::backend::ErrorFields;
 
-/// Why a statement did not succeed.
+/// The reason why an operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The server refused it; the connection is still good.
+    /// The server returned an error. The connection is still usable.
     #[error("{0}")]
     Server(Box<ServerError>),
-    /// The connection is lost; what the last statement did is unknown.
+    /// The connection was lost. The outcome of the last statement is unknown.
     #[error("connection lost: {0}")]
     Io(#[from] io::Error),
-    /// No connection was made.
-    #[error("cannot connect to {address}: {reason}")]
+    /// The connection could not be established.
+    #[error("could not connect to {address}: {reason}")]
     Connect {
         /// Host and port.
         address: String,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
-    /// The address of the server makes no sense.
-    #[error("`{url}` is not a connection string: {reason}")]
+    /// The connection string is invalid.
+    #[error("invalid connection string \"{url}\": {reason}")]
     Url {
-        /// What was given.
+        /// The connection string.
         url: String,
-        /// Why it is refused.
+        /// The reason why it is invalid.
         reason: String,
     },
-    /// The server did something that the statement cannot have asked for.
-    #[error("unexpected answer of the server: {0}")]
+    /// The server sent an unexpected response.
+    #[error("unexpected response from server: {0}")]
     Unexpected(&'static str),
 }
 
@@ -43,7 +43,7 @@ impl From<ServerError> for ClientError {
 }
 
 impl ClientError {
-    /// The SQLSTATE of a server's error.
+    /// Returns the SQLSTATE of a server error.
     pub fn sqlstate(&self) -> Option<&str> {
         match self {
             Self::Server(error) => Some(&error.code),
@@ -52,22 +52,22 @@ impl ClientError {
     }
 }
 
-/// An error or a notice of the server.
+/// An error or notice from the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerError {
     /// `ERROR`, `FATAL`, `NOTICE` ...
     pub severity: String,
     /// The SQLSTATE.
     pub code: String,
-    /// What happened.
+    /// The primary message.
     pub message: String,
-    /// More about it.
+    /// The DETAIL field.
     pub detail: Option<String>,
-    /// What to do.
+    /// The HINT field.
     pub hint: Option<String>,
-    /// Where in the statement: characters from 1.
+    /// The 1-based character position of the error in the statement.
     pub position: Option<usize>,
-    /// What the server was doing.
+    /// The CONTEXT field.
     pub context: Option<String>,
 }
 
@@ -90,12 +90,12 @@ impl ServerError {
         Ok(error)
     }
 
-    /// The message as psql prints it, with the line of `statement` that it points into.
+    /// Formats the message as psql does, including the line of `statement` that it refers to.
     pub fn render(&self, statement: &str) -> String {
         let mut out = format!("{}:  {}\n", self.severity, self.message);
         if let Some((number, line, column)) = self.position.and_then(|p| locate(statement, p)) {
             let head = format!("LINE {number}: ");
-            // Tabs are kept, so that the caret stands below its character in any terminal.
+            // Preserve tabs, so that the caret lines up in any terminal.
             let indent: String = line.chars().take(column).map(|c| if c == '\t' { '\t' } else { ' ' }).collect();
             out.push_str(&format!("{head}{line}\n{}{indent}^\n", " ".repeat(head.len())));
         }
@@ -121,7 +121,7 @@ impl fmt::Display for ServerError {
     }
 }
 
-/// The line number, the line and the offset in it of a character counted from 1.
+/// Returns the line number, line text and column of a 1-based character position.
 fn locate(statement: &str, position: usize) -> Option<(usize, &str, usize)> {
     let mut left = position.checked_sub(1)?;
     for (i, line) in statement.split('\n').enumerate() {

@@ -1,9 +1,11 @@
-//! A small PostgreSQL client: the simple query protocol and COPY, one connection, everything streamed.
+//! A minimal streaming PostgreSQL client for the simple query protocol and COPY, on one connection.
 //!
-//! The driver that applications use hides what a shell must show (command tags, notices, column types of simple
-//! queries) and what a loader must know (the full error of a refused COPY), so the subcommands speak the protocol
-//! themselves, through `postgres-protocol`'s codec. Invariant: an error of the server leaves the connection usable;
-//! an error of the connection ([`ClientError::Io`]) ends it, and whether the last statement took effect is unknown.
+//! The usual driver hides details that a shell must show (command tags, notices, column types of simple queries) and
+//! that a loader needs (the full error of a rejected COPY). The subcommands therefore use the `postgres-protocol` codec
+//! directly.
+//!
+//! Invariant: a server error leaves the connection usable. A connection error ([`ClientError::Io`]) ends it, and the
+//! outcome of the last statement is then unknown.
 
 mod connect;
 mod error;
@@ -20,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub use connect::{CancelToken, Target};
 pub use error::{ClientError, ServerError};
 
-/// Bytes gathered before they are written to the socket.
+/// Bytes to buffer before writing to the socket.
 const WRITE_BUFFER: usize = 64 << 10;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -29,14 +31,14 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// One column of a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
-    /// Its name.
+    /// The column name.
     pub name: String,
-    /// The OID of its type.
+    /// The type OID.
     pub type_oid: u32,
 }
 
 impl Column {
-    /// Whether its values are numbers, which tables align to the right.
+    /// Returns true if the column is numeric. Tables right-align such columns.
     pub fn is_numeric(&self) -> bool {
         // int8, int2, int4, oid, float4, float8, money, numeric.
         matches!(self.type_oid, 20 | 21 | 23 | 26 | 700 | 701 | 790 | 1700)
@@ -52,7 +54,7 @@ pub struct Row {
 
 impl Row {
     fn decode(buffer: Bytes) -> io::Result<Self> {
-        let truncated = || io::Error::new(io::ErrorKind::InvalidData, "a row that is cut off");
+        let truncated = || io::Error::new(io::ErrorKind::InvalidData, "truncated DataRow message");
         let (mut at, mut fields) = (0usize, Vec::new());
         while at < buffer.len() {
             let length = buffer.get(at..at + 4).and_then(|b| b.try_into().ok()).ok_or_else(truncated)?;
@@ -61,7 +63,7 @@ impl Row {
                 Err(_) => fields.push(None),
                 Ok(length) => {
                     let end = at.checked_add(length).filter(|end| *end <= buffer.len()).ok_or_else(truncated)?;
-                    // Offsets fit: a message is shorter than 4 GiB by its own length field.
+                    // The offsets fit in `u32`, because the length field limits a message to less than 4 GiB.
                     fields.push(Some((at as u32, end as u32)));
                     at = end;
                 }
@@ -70,63 +72,63 @@ impl Row {
         Ok(Self { buffer, fields })
     }
 
-    /// The number of columns.
+    /// Returns the number of columns.
     pub fn len(&self) -> usize {
         self.fields.len()
     }
 
-    /// Whether the row has no columns.
+    /// Returns true if the row has no columns.
     pub fn is_empty(&self) -> bool {
         self.fields.is_empty()
     }
 
-    /// The value of a column, `None` for NULL; what is not UTF-8 is shown with replacement characters.
+    /// Returns the value of a column, or `None` for NULL. Invalid UTF-8 becomes replacement characters.
     pub fn get(&self, column: usize) -> Option<std::borrow::Cow<'_, str>> {
         let (start, end) = (*self.fields.get(column)?)?;
         Some(String::from_utf8_lossy(&self.buffer[start as usize..end as usize]))
     }
 }
 
-/// What the server says while a statement runs.
+/// An event from the server while a statement runs.
 #[derive(Debug)]
 pub enum Event {
-    /// A result begins.
+    /// The start of a result set.
     Columns(Vec<Column>),
-    /// A row of it.
+    /// A result row.
     Row(Row),
-    /// A statement ended; its command tag.
+    /// The command tag of a completed statement.
     Complete(String),
     /// The statement was empty.
     Empty,
     /// The statement failed.
     Error(ServerError),
-    /// A message that is no failure.
+    /// A notice or warning.
     Notice(ServerError),
-    /// The server waits for the rows of `COPY ... FROM STDIN`.
+    /// The server is ready for the data of `COPY ... FROM STDIN`.
     CopyIn,
-    /// The rows of `COPY ... TO STDOUT` begin.
+    /// The start of the data of `COPY ... TO STDOUT`.
     CopyOut,
-    /// Some of them.
+    /// A chunk of COPY data.
     CopyData(Bytes),
-    /// They ended.
+    /// The end of the COPY data.
     CopyDone,
     /// The server is ready for the next statement.
     Ready,
 }
 
-/// A whole result, for statements whose results are known to be small.
+/// A fully buffered result, for statements that return few rows.
 #[derive(Clone, Debug, Default)]
 pub struct QueryResult {
-    /// The columns of the last statement that had any.
+    /// The columns of the last result set.
     pub columns: Vec<Column>,
-    /// Their rows.
+    /// The rows of the last result set.
     pub rows: Vec<Row>,
     /// The last command tag.
     pub tag: String,
 }
 
 impl QueryResult {
-    /// The number in the command tag: rows inserted, copied, selected.
+    /// Returns the row count from the command tag.
     pub fn affected(&self) -> u64 {
         self.tag.rsplit(' ').next().and_then(|n| n.parse().ok()).unwrap_or(0)
     }
@@ -154,28 +156,28 @@ impl Client {
         }
     }
 
-    /// A setting that the server reported, such as `server_version`.
+    /// Returns a setting that the server reported, such as `server_version`.
     pub fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters.get(name).map(String::as_str)
     }
 
-    /// What cancels the statement that this connection runs.
+    /// Returns a token that can cancel this connection's running statement.
     pub fn cancel_token(&self) -> Option<CancelToken> {
         self.cancel.clone()
     }
 
-    /// The state of the transaction: `I` none, `T` open, `E` failed.
+    /// Returns the transaction status: `I` for idle, `T` for in a transaction, `E` for failed.
     pub fn transaction(&self) -> char {
         char::from(self.transaction)
     }
 
-    /// Sends statements; [`Self::next`] gives what happens, until [`Event::Ready`].
+    /// Sends statements. Call [`Self::next`] until [`Event::Ready`] to read the results.
     pub async fn send(&mut self, sql: &str) -> Result<(), ClientError> {
         frontend::query(sql, &mut self.output)?;
         self.flush().await
     }
 
-    /// The next thing that the server says.
+    /// Returns the next event from the server.
     pub async fn next(&mut self) -> Result<Event, ClientError> {
         loop {
             return Ok(match self.message().await? {
@@ -206,13 +208,13 @@ impl Client {
         }
     }
 
-    /// Runs statements and gathers the last result.
+    /// Runs statements and returns the last result.
     pub async fn query(&mut self, sql: &str) -> Result<QueryResult, ClientError> {
         self.send(sql).await?;
         self.gather().await
     }
 
-    /// Starts `COPY ... FROM STDIN`. When this fails, the connection can go on with another statement.
+    /// Starts `COPY ... FROM STDIN`. The connection remains usable if the server rejects it.
     pub async fn copy_start(&mut self, sql: &str) -> Result<(), ClientError> {
         self.send(sql).await?;
         loop {
@@ -223,14 +225,14 @@ impl Client {
                     return Err(error.into());
                 }
                 Event::Ready => {
-                    return Err(ClientError::Unexpected("the statement copies nothing in"));
+                    return Err(ClientError::Unexpected("statement did not start COPY FROM STDIN"));
                 }
                 _ => {}
             }
         }
     }
 
-    /// Sends rows of a COPY.
+    /// Sends COPY data.
     pub async fn copy_data(&mut self, data: &[u8]) -> Result<(), ClientError> {
         for chunk in data.chunks(WRITE_BUFFER) {
             frontend::CopyData::new(chunk)?.write(&mut self.output);
@@ -241,28 +243,28 @@ impl Client {
         Ok(())
     }
 
-    /// Ends the rows of a COPY; [`Self::next`] gives what came of it.
+    /// Ends the COPY data. Call [`Self::next`] to read the outcome.
     pub async fn copy_finish(&mut self) -> Result<(), ClientError> {
         frontend::copy_done(&mut self.output);
         self.flush().await
     }
 
-    /// Ends a COPY; the rows that it added.
+    /// Ends a COPY and returns the number of rows added.
     pub async fn copy_end(&mut self) -> Result<u64, ClientError> {
         self.copy_finish().await?;
         Ok(self.gather().await?.affected())
     }
 
-    /// Gives a COPY up.
+    /// Aborts a COPY.
     pub async fn copy_fail(&mut self, reason: &str) -> Result<(), ClientError> {
         frontend::copy_fail(reason, &mut self.output)?;
         self.flush().await
     }
 
-    /// Says goodbye. A connection that is merely dropped is closed as well.
+    /// Sends Terminate and closes the connection. Dropping the client also closes it.
     pub async fn close(mut self) {
         frontend::terminate(&mut self.output);
-        // The server notices the closed socket when this does not reach it.
+        // If this fails, the server detects the closed socket instead.
         let _ = self.flush().await;
     }
 
@@ -277,7 +279,7 @@ impl Client {
                 Event::Row(row) => result.rows.push(row),
                 Event::Complete(tag) => result.tag = tag,
                 Event::Error(error) => failed = Some(error),
-                Event::CopyIn => self.copy_fail("this statement is not expected to copy").await?,
+                Event::CopyIn => self.copy_fail("COPY FROM STDIN is not expected here").await?,
                 Event::Ready => return failed.map_or(Ok(result), |error| Err(error.into())),
                 _ => {}
             }
@@ -306,19 +308,19 @@ impl Client {
     }
 }
 
-/// `name` as an SQL identifier, quoted where it must be.
+/// Formats `name` as an SQL identifier, quoting it if necessary.
 pub fn quote_ident(name: &str) -> String {
     let plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
     if plain && !RESERVED.contains(&name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// `text` as an SQL string literal.
+/// Formats `text` as an SQL string literal.
 pub fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Words that PostgreSQL refuses as the name of a column.
+/// Reserved words that PostgreSQL does not accept as unquoted column names.
 const RESERVED: &[&str] = &[
     "all",
     "analyse",
@@ -404,7 +406,7 @@ mod tests {
 
     #[test]
     fn rows_decode_and_refuse_what_is_cut_off() {
-        let row = Row::decode(Bytes::from_static(b"\0\0\0\x02ab\xff\xff\xff\xff\0\0\0\0")).expect("a whole row");
+        let row = Row::decode(Bytes::from_static(b"\0\0\0\x02ab\xff\xff\xff\xff\0\0\0\0")).expect("valid row");
         assert_eq!(row.len(), 3);
         assert_eq!(row.get(0).as_deref(), Some("ab"));
         assert_eq!(row.get(1), None);

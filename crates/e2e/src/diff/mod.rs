@@ -1,8 +1,8 @@
-//! The differential test: random tables, random data, random statements, the same on PostgreSQL and on Atoll.
+//! Differential testing: runs the same random tables, data and statements on PostgreSQL and on Atoll.
 //!
-//! Everything follows from a seed (*Massive Stochastic Testing of SQL*, Slutz, VLDB 1998). Statements are made so that their answer
-//! is determined: rows are compared without order unless all columns are ordered by, values are such that sums are exact in any
-//! order, and nothing depends on which of several matches an update takes.
+//! Everything is derived from a seed (*Massive Stochastic Testing of SQL*, Slutz, VLDB 1998). Statements have
+//! deterministic results. Row order is ignored unless the query sorts by all columns, sums are exact in any order, and
+//! no update depends on which of several matching rows it uses.
 
 mod names;
 mod query;
@@ -18,18 +18,18 @@ use schema::Schema;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// A statement, and its parameters if it is to be sent with the extended protocol.
+/// A statement, with parameters if it uses the extended protocol.
 #[derive(Clone, Debug)]
 pub struct Statement {
     /// The text for PostgreSQL.
     pub sql: String,
-    /// The statements for Atoll, where they are others: a table with its fragments.
+    /// The statements for Atoll, if they differ, such as a table with its fragments.
     pub atoll: Option<Vec<String>>,
-    /// The parameters' text.
+    /// The parameter values in text format.
     pub parameters: Option<Vec<Option<String>>>,
-    /// Whether the order of the rows is determined.
+    /// True if the row order is deterministic.
     pub ordered: bool,
-    /// Whether it stands in a transaction of its own that is rolled back.
+    /// True if the statement runs in its own transaction, which is rolled back.
     pub undone: bool,
 }
 
@@ -76,34 +76,34 @@ impl fmt::Display for Statement {
     }
 }
 
-/// Whose statements a server takes.
+/// The SQL dialect of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Without fragments.
+    /// Without distribution clauses.
     PostgreSql,
-    /// With them.
+    /// With distribution clauses.
     Atoll,
 }
 
-/// The tables of any program, children last.
+/// The tables that a program can use, with children last.
 const TABLES: [&str; 3] = ["t0", "t1", "t2"];
 
-/// What is run for a seed.
+/// The statements generated from a seed.
 #[derive(Clone, Debug)]
 pub struct Program {
-    /// All of it, tables and first rows included.
+    /// All statements, including those that create and fill the tables.
     pub statements: Vec<Statement>,
-    /// Whether the answers of its queries stay determined when parts of them are left out.
+    /// True if query results stay deterministic when parts of the queries are removed.
     divisible: bool,
 }
 
 impl Program {
-    /// A program about what names mean.
+    /// Generates a program that tests name resolution.
     pub fn of_names(seed: u64) -> Self {
         names::program(seed)
     }
 
-    /// A program of everything, in which questions are asked again: at once, and after what came since.
+    /// Generates a general program that repeats each query, both immediately and after later statements.
     pub fn of_repetitions(seed: u64) -> Self {
         let program = Self::new(seed);
         let (mut statements, mut asked) = (vec![], VecDeque::new());
@@ -123,13 +123,13 @@ impl Program {
         Program { statements, ..program }
     }
 
-    /// A program of everything, over columns of all types.
+    /// Generates a general program with columns of all types.
     pub fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let schema = Schema::random(&mut rng);
         let mut statements = schema.create(&mut rng);
         for table in 0..schema.tables.len() {
-            // One row that is refused takes the others of its statement with it.
+            // Insert rows one at a time where they can be rejected, because one bad row fails the whole statement.
             let (times, rows) = if schema.tables[table].anchored { (20, 1) } else { (rng.between(1, 3), 12) };
             for _ in 0..times {
                 statements.push(write::insert(&mut rng, &schema, table, rows));
@@ -146,34 +146,35 @@ impl Program {
         if open {
             statements.push(Statement::plain("COMMIT"));
         }
-        // What is left behind must be the same, too.
+        // The final table contents must match too.
         statements.extend(schema.tables.iter().map(|t| Statement::plain(format!("SELECT * FROM {}", t.name))));
         Program { statements, divisible: false }
     }
 }
 
-/// Where the two servers differ.
+/// A difference between the two servers.
 #[derive(Debug)]
 pub struct Difference {
-    /// Which statement.
+    /// The index of the statement.
     pub at: usize,
-    /// What each of them answered.
+    /// The results from both servers.
     pub text: String,
 }
 
-/// What a run without a difference did.
+/// Statistics of a run without differences.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
-    /// Statements that both answered in the same way.
+    /// Statements with the same result on both servers.
     pub same: usize,
-    /// Of them, refused by both.
+    /// The subset of those that failed on both.
     pub failed: usize,
-    /// Statements that Atoll refuses as not supported (0A000), which PostgreSQL was not asked then, or as if they were wrong.
+    /// Statements that Atoll rejects as unsupported (0A000), and which were therefore not sent to PostgreSQL, or that
+    /// it wrongly rejects as invalid.
     pub unsupported: usize,
 }
 
 impl Tally {
-    /// Adds another one.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: Tally) {
         self.same += other.same;
         self.failed += other.failed;
@@ -181,14 +182,14 @@ impl Tally {
     }
 }
 
-/// The two servers.
+/// The two servers to compare.
 #[derive(Clone, Copy)]
 pub struct Pair<'a> {
-    /// The original.
+    /// The reference server.
     pub original: &'a dyn Server,
-    /// The one under test.
+    /// The server under test.
     pub tested: &'a dyn Server,
-    /// What the one under test takes.
+    /// The dialect of the server under test.
     pub dialect: Dialect,
 }
 
@@ -199,18 +200,18 @@ impl fmt::Debug for Pair<'_> {
 }
 
 impl Pair<'_> {
-    /// Runs a program on both; an earlier one's tables are removed before, its own ones stay.
+    /// Runs a program on both servers. Drops the tables of any earlier program first, and leaves its own in place.
     ///
     /// # Errors
     /// The first difference.
     pub fn run(&self, program: &Program) -> Result<Tally, Difference> {
         let connect = |server: &dyn Server, name: &str| {
-            server.connect().map_err(|e| Difference { at: 0, text: format!("{name} does not answer: {e}") })
+            server.connect().map_err(|e| Difference { at: 0, text: format!("could not connect to {name}: {e}") })
         };
         let mut original = connect(self.original, "PostgreSQL")?;
         let mut tested = connect(self.tested, "Atoll")?;
         for client in [&mut original, &mut tested] {
-            // Children first: a co-located table depends on its parent.
+            // Drop children first, because a co-located table depends on its parent.
             for table in TABLES.iter().rev() {
                 client
                     .query(&format!("DROP TABLE IF EXISTS {table}"))
@@ -234,7 +235,7 @@ impl Pair<'_> {
             if trace {
                 println!("{statement}\n-- {}", expected.as_ref().map_or_else(ToString::to_string, |r| r.tag.clone()));
             }
-            // Some queries that the planner has no way for are refused in words that blame the query.
+            // The planner rejects some unsupported queries with errors that suggest that the query is invalid.
             if program.divisible && expected.is_ok() && found.as_ref().is_err_and(is_refusal) {
                 tally.unsupported += 1;
                 continue;
@@ -248,20 +249,21 @@ impl Pair<'_> {
         Ok(tally)
     }
 
-    /// Removes statements, and parts of the last one, for as long as a difference remains, in a bounded number of runs.
+    /// Minimizes a failing program by removing statements, and parts of the last one, while the difference remains. The
+    /// number of runs is bounded.
     pub fn shrink(&self, program: &Program, difference: Difference) -> (Program, Difference) {
         let (mut best, mut difference) = (program.clone(), difference);
         best.statements.truncate(difference.at + 1);
         let (mut runs, mut chunk) = (120, best.statements.len() / 2);
         while chunk > 0 {
             let mut from = 0;
-            // The last statement shows the difference.
+            // Keep the last statement, which shows the difference.
             while from + chunk < best.statements.len() && runs > 0 {
                 runs -= 1;
                 let mut candidate = best.clone();
                 candidate.statements.drain(from..from + chunk);
                 match self.run(&candidate) {
-                    // Not another difference that was made by removing too much, such as a table.
+                    // Ignore a new difference caused by removing too much, such as a table.
                     Err(d) if d.at + 1 == candidate.statements.len() && !d.text.contains("42P01") => {
                         (best, difference) = (candidate, d);
                     }
@@ -293,11 +295,11 @@ fn difference(expected: &Result<Reply, Error>, found: &Result<Reply, Error>, ord
         }
     };
     let same = match (expected, found) {
-        // The class says what kind of a mistake it is; the servers may check in another order within it.
+        // Compare only the error class, because the servers may run the checks within a class in a different order.
         (Err(Error::Sql { sqlstate: a, .. }), Err(Error::Sql { sqlstate: b, .. })) => a.get(..2) == b.get(..2),
         (Ok(a), Ok(b)) => {
             let columns = |r: &Reply| r.columns.as_ref().map(Vec::len);
-            // Integers are compared as numbers like the others: whether a sum is a bigint or a numeric is the scripts' business.
+            // Compare integers numerically too. Whether a sum is a bigint or a numeric is covered by the test scripts.
             let kinds: Vec<Kind> = (a.columns.iter().flatten())
                 .map(|c| if Kind::of(c.type_oid) == Kind::Text { Kind::Text } else { Kind::Real })
                 .collect();

@@ -5,7 +5,7 @@ use super::schema::{Column, Schema, Ty};
 use super::write::literal;
 use crate::rng::Rng;
 
-/// Tables in scope: the name that each goes by, and which one it is.
+/// The tables in scope, each as its alias and its index in the schema.
 type Scope = [(String, usize)];
 
 fn any_column<'a>(rng: &mut Rng, schema: &'a Schema, scope: &Scope) -> (String, &'a Column) {
@@ -21,11 +21,11 @@ fn column_of(rng: &mut Rng, schema: &Schema, scope: &Scope, fits: impl Fn(Ty) ->
             return name;
         }
     }
-    // Every table has this one.
+    // Every table has an `id` column.
     format!("{}.id", scope[0].0)
 }
 
-/// A condition on the tables in scope.
+/// Generates a condition on the tables in scope.
 pub fn predicate(rng: &mut Rng, schema: &Schema, scope: &Scope, depth: usize) -> String {
     if depth > 0 && rng.chance(45) {
         let a = predicate(rng, schema, scope, depth - 1);
@@ -36,7 +36,7 @@ pub fn predicate(rng: &mut Rng, schema: &Schema, scope: &Scope, depth: usize) ->
             _ => format!("NOT ({a})"),
         };
     }
-    // Keys and references are what fragments are chosen by.
+    // Favour keys and references, because they drive fragment pruning.
     let (name, column) = if rng.chance(40) {
         let (alias, table) = rng.pick(scope);
         let column = &schema.tables[*table].columns[rng.below(2)];
@@ -116,7 +116,7 @@ fn expression(rng: &mut Rng, schema: &Schema, scope: &Scope) -> String {
     }
 }
 
-/// A literal whose type does not depend on where it stands.
+/// Returns a literal whose type does not depend on its context.
 fn typed(literal: &str, ty: Ty) -> String {
     match ty {
         Ty::Date => format!("date {literal}"),
@@ -141,7 +141,7 @@ fn aggregate(rng: &mut Rng, schema: &Schema, scope: &Scope) -> String {
     }
 }
 
-/// FROM, and what is in scope then.
+/// Generates a FROM clause, and returns it with its scope.
 fn from(rng: &mut Rng, schema: &Schema) -> (String, Vec<(String, usize)>) {
     let first = rng.below(schema.tables.len());
     let mut scope = vec![("a".to_string(), first)];
@@ -155,7 +155,7 @@ fn from(rng: &mut Rng, schema: &Schema) -> (String, Vec<(String, usize)>) {
         let (left, _) = rng.pick(&scope).clone();
         let (own, other) = (*rng.pick(&["id", "ref"]), *rng.pick(&["id", "ref"]));
         let mut condition = format!("{alias}.{own} = {left}.{other}");
-        // FULL JOIN takes equalities alone in PostgreSQL.
+        // PostgreSQL supports FULL JOIN only with equality conditions.
         if *join != "FULL JOIN" && rng.chance(25) {
             let both = [(alias.to_string(), table), (left, scope[0].1)];
             let both = if both[1].0 == scope[0].0 { &both[..] } else { &both[..1] };
@@ -167,7 +167,7 @@ fn from(rng: &mut Rng, schema: &Schema) -> (String, Vec<(String, usize)>) {
     (text, scope)
 }
 
-/// ORDER BY all columns, so that the order is determined, and a LIMIT.
+/// Generates an ORDER BY over all columns, which makes the order deterministic, with an optional LIMIT and OFFSET.
 fn order(rng: &mut Rng, columns: usize) -> String {
     let mut positions: Vec<usize> = (1..=columns).collect();
     for i in (1..positions.len()).rev() {
@@ -187,7 +187,7 @@ fn order(rng: &mut Rng, columns: usize) -> String {
     text
 }
 
-/// A query.
+/// Generates a query.
 pub fn query(rng: &mut Rng, schema: &Schema) -> Statement {
     let (from, scope) = from(rng, schema);
     let filter = if rng.chance(75) { format!(" WHERE {}", predicate(rng, schema, &scope, 2)) } else { String::new() };
@@ -223,7 +223,7 @@ pub fn query(rng: &mut Rng, schema: &Schema) -> Statement {
                 3 => format!("lag({number})"),
                 _ => "count(*)".to_string(),
             };
-            // Rows that are equal in all columns get the same numbers, whichever comes first.
+            // Order by all columns, so that the order of tied rows does not affect the result.
             let name = &schema.tables[*table].name;
             let filter = if rng.chance(50) {
                 format!(" WHERE {}", predicate(rng, schema, &scope[..1], 1))

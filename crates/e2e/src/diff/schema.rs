@@ -1,4 +1,4 @@
-//! Random tables, and where their rows lie.
+//! Random tables and their fragmentation.
 
 use super::Statement;
 use super::write::literal;
@@ -33,7 +33,7 @@ impl Ty {
         }
     }
 
-    /// Whether values can be added up.
+    /// Returns true if values of this type can be summed.
     pub fn is_number(self) -> bool {
         matches!(self, Ty::Int | Ty::Big | Ty::Numeric | Ty::Float)
     }
@@ -49,13 +49,13 @@ pub struct Column {
 #[derive(Clone, Debug)]
 pub struct Table {
     pub name: String,
-    /// The first ones are the key's.
+    /// The columns, starting with those of the primary key.
     pub columns: Vec<Column>,
-    /// How many columns the primary key has; 0: there is none.
+    /// Number of primary key columns, or 0 if there is no primary key.
     pub key: usize,
     fragmentation: Fragmentation,
     replicated: bool,
-    /// Rows lie where their parent's row lies, which therefore has to be there: a foreign key.
+    /// True if rows are placed by looking up their parent row, which a foreign key then requires to exist.
     pub anchored: bool,
     indexes: Vec<(bool, usize)>,
 }
@@ -72,7 +72,7 @@ enum Fragmentation {
     Range {
         column: usize,
     },
-    /// With the first table, by the second column.
+    /// Co-located with the first table, on the second column.
     Colocated,
 }
 
@@ -85,8 +85,8 @@ impl Schema {
     pub fn random(rng: &mut Rng) -> Self {
         let count = rng.between(1, super::TABLES.len() as i64);
         let mut tables: Vec<Table> = (0..count).map(|n| Table::random(rng, n)).collect();
-        // Where the first table's rows lie follows from its key, or from the column by whose name the others refer to it, or from
-        // neither: then the rows of the others need their parents.
+        // If the first table is fragmented by neither `id` nor `ref`, rows of co-located tables can be placed only by
+        // looking up their parents.
         let by_value = tables[0].lies_by_reference();
         for table in tables.iter_mut().filter(|t| matches!(t.fragmentation, Fragmentation::Colocated)) {
             table.anchored = !by_value;
@@ -95,7 +95,7 @@ impl Schema {
         Schema { tables }
     }
 
-    /// Tables of integers whose columns have the same names, as far as they have them.
+    /// Generates tables of integer columns that share their column names.
     pub fn of_namesakes(rng: &mut Rng) -> Self {
         let mut tables: Vec<Table> = (0..super::TABLES.len() as i64)
             .map(|n| {
@@ -106,13 +106,13 @@ impl Schema {
                 Table::placed(rng, n, key, names.into_iter().enumerate().map(column).collect())
             })
             .collect();
-        // Where a row of the first table lies has to follow from what the others have of it.
+        // Co-location requires that the first table's placement follows from the referencing value.
         let leads = tables[0].key == 1 && tables[0].lies_by_reference();
         for table in &mut tables {
             if matches!(table.fragmentation, Fragmentation::Colocated) && !leads {
                 table.fragmentation = Fragmentation::None;
             }
-            // What a unique index refuses says nothing about names.
+            // Unique violations are irrelevant to name resolution.
             table.indexes.iter_mut().for_each(|(unique, _)| *unique = false);
         }
         Schema { tables }
@@ -136,12 +136,13 @@ impl Schema {
 }
 
 impl Table {
-    /// Whether a unique index is on this column.
+    /// Returns true if the column has a unique index.
     pub fn is_unique(&self, column: &str) -> bool {
         self.indexes.iter().any(|(unique, at)| *unique && self.columns[*at].name == column)
     }
 
-    /// Whether a row's place follows from its key, or from the column by whose name others refer to it.
+    /// Returns true if a row's fragment follows from its key, or from the column by whose name other tables reference
+    /// it.
     fn lies_by_reference(&self) -> bool {
         match self.fragmentation {
             Fragmentation::List { column } | Fragmentation::Range { column } => column < 2,
@@ -154,7 +155,7 @@ impl Table {
             Column { name: "id".to_string(), ty: Ty::Int, not_null: true },
             Column { name: "ref".to_string(), ty: Ty::Int, not_null: false },
         ];
-        // The first table is what others are co-located with: keyed by `id` alone.
+        // Other tables are co-located with the first one, so its key is `id` alone.
         let key = if n == 0 { 1 } else { *rng.pick(&[0, 1, 1, 1, 2]) };
         if key == 2 {
             columns[1].not_null = true;
@@ -166,7 +167,7 @@ impl Table {
         Table::placed(rng, n, key, columns)
     }
 
-    /// A table with these columns: where its rows lie, and its indexes.
+    /// Generates the fragmentation and indexes for a table with the given columns.
     fn placed(rng: &mut Rng, n: i64, key: usize, columns: Vec<Column>) -> Self {
         let splittable: Vec<usize> = (0..columns.len())
             .filter(|c| matches!(columns[*c].ty, Ty::Int | Ty::Big | Ty::Text | Ty::Date | Ty::Bool))
@@ -190,7 +191,7 @@ impl Table {
         Table { name: format!("t{n}"), columns, key, fragmentation, replicated, anchored: false, indexes }
     }
 
-    /// The statement for PostgreSQL, and those for Atoll.
+    /// Returns the CREATE statement for PostgreSQL, and the statements for Atoll.
     fn create(&self, rng: &mut Rng) -> (String, Vec<String>) {
         let mut items: Vec<String> = (self.columns.iter())
             .map(|c| format!("{} {}{}", c.name, c.ty.sql(), if c.not_null { " NOT NULL" } else { "" }))
@@ -224,7 +225,7 @@ impl Table {
                 values.dedup();
                 let half = values.len().div_ceil(2);
                 for (n, part) in (1..).zip([&values[..half], &values[half..]]) {
-                    // What neither of them takes is for the default fragment.
+                    // The remaining values go to the default fragment.
                     let part: Vec<String> = part.iter().take(4).cloned().collect();
                     if !part.is_empty() {
                         let part = part.join(", ");

@@ -1,14 +1,14 @@
-//! Leaves out parts of a statement on whose answer two servers differ, until each of them matters.
+//! Minimizes a statement on which two servers differ, by removing parts until every remaining part is needed.
 //!
-//! Its text is cut without regard to its meaning: what is no SQL any more, PostgreSQL refuses.
+//! The text is cut without parsing. PostgreSQL rejects candidates that are no longer valid SQL.
 
 use super::{Dialect, Difference, Pair, Program, Statement, difference};
 use crate::wire::{Client, Error, Reply};
 
-/// How often both are asked at most.
+/// Maximum number of candidates to try.
 const ATTEMPTS: usize = 4000;
 
-/// Shortens the last statement of a program, unless it changes something that lasts.
+/// Minimizes the last statement of a program, unless it makes lasting changes.
 pub fn last_statement(pair: &Pair<'_>, mut program: Program, found: Difference) -> (Program, Difference) {
     let passes = |s: &mut Statement| s.undone || s.sql.contains("SELECT");
     let Some(last) = program.statements.pop_if(passes) else { return (program, found) };
@@ -23,7 +23,7 @@ fn shorten(pair: &Pair<'_>, statement: &Statement) -> Option<(Statement, String)
     let mut attempts = 0;
     let mut ask = |words: &[String]| {
         attempts += 1;
-        // Parts of a sorted query may have no determined order.
+        // A reduced query may no longer have a deterministic order.
         let shorter = Statement { sql: text(words), ordered: false, ..statement.clone() };
         let (kind, answers) = differ(&mut clients, pair.dialect, &shorter).filter(|_| attempts < ATTEMPTS)?;
         Some((kind, shorter, answers))
@@ -36,7 +36,7 @@ fn shorten(pair: &Pair<'_>, statement: &Statement) -> Option<(Statement, String)
             let mut from = 0;
             while from + length <= words.len() {
                 let part = &words[from..from + length];
-                // The whole part, or what stands around the rest of it: parentheses, mostly.
+                // Remove either the whole part or only its first and last tokens, which are usually parentheses.
                 let inside = if length > 2 { &part[1..length - 1] } else { &[] };
                 let shorter =
                     [&[][..], inside].into_iter().filter(|rest| balanced(part) && balanced(rest)).find_map(|rest| {
@@ -57,7 +57,7 @@ fn shorten(pair: &Pair<'_>, statement: &Statement) -> Option<(Statement, String)
     }
 }
 
-/// With which errors both refuse, if they do: another difference than before is of no use.
+/// The errors from both servers, if any. A candidate must fail in the same way as the original.
 type Kind = [Option<String>; 2];
 
 fn refusal(answer: &Result<Reply, Error>) -> Option<String> {
@@ -76,18 +76,18 @@ fn differ(
     statement: &Statement,
 ) -> Option<(Kind, String)> {
     let count = |word| statement.sql.matches(word).count();
-    // Without columns or tables it is valid and shorter, but nobody would write it.
+    // Skip queries without columns or tables, which are valid but unrealistic.
     if count("SELECT FROM") > 0 || count("FROM") < count("SELECT") {
         return None;
     }
     let expected = statement.run(original, Dialect::PostgreSql);
-    // Most attempts end here.
+    // Most candidates are syntax errors.
     if expected.as_ref().is_err_and(|e| e.sqlstate() == Some("42601")) {
         return None;
     }
     let found = statement.run(tested, dialect);
     if matches!(found, Err(Error::Io(_))) {
-        // The connection is lost, and whatever is asked next would differ.
+        // The connection is lost, so every later candidate would differ too.
         return None;
     }
     let text = difference(&expected, &found, statement.ordered)?;
@@ -106,7 +106,8 @@ fn text(words: &[String]) -> String {
     words.join(" ").replace("( ", "(").replace(" )", ")").replace(" ,", ",")
 }
 
-/// Words, signs and parentheses. ORDER BY is one with what follows it, as a LIMIT without it has no determined answer.
+/// Splits SQL into tokens. An ORDER BY clause is one token with everything after it, because a LIMIT without it is not
+/// deterministic.
 fn words(sql: &str) -> Vec<String> {
     let spaced = sql.replace('(', " ( ").replace(')', " ) ").replace(',', " , ");
     let mut words: Vec<String> = vec![];

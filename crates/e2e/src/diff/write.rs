@@ -5,7 +5,7 @@ use super::query::predicate;
 use super::schema::{Column, Schema, Ty};
 use crate::rng::Rng;
 
-/// A literal of a type, from so few that they meet.
+/// Generates a literal of type `ty` from a small domain, so that values often collide.
 pub fn literal(rng: &mut Rng, ty: Ty) -> String {
     match ty {
         Ty::Int => rng.between(-2, 20).to_string(),
@@ -14,7 +14,7 @@ pub fn literal(rng: &mut Rng, ty: Ty) -> String {
             rng.pick(&["''", "'a'", "'b'", "'bb'", "'c'", "'A'", "'d e'", "'ä'", "'it''s'", "'f%'"]).to_string()
         }
         Ty::Numeric => format!("{}.{:02}", rng.between(-3, 30), rng.between(0, 99)),
-        // Sums of quarters are exact in any order.
+        // Sums of multiples of 0.25 are exact in any order.
         Ty::Float => format!("{}", rng.between(-20, 80) as f64 / 4.0),
         Ty::Bool => rng.pick(&["true", "false"]).to_string(),
         Ty::Date => format!("'2024-01-{:02}'", rng.between(1, 20)),
@@ -25,7 +25,7 @@ pub fn literal(rng: &mut Rng, ty: Ty) -> String {
 }
 
 fn value(rng: &mut Rng, column: &Column) -> String {
-    // A NOT NULL column gets NULL now and then, to be refused.
+    // Occasionally generate NULL for a NOT NULL column, to test that it is rejected.
     let null = if column.not_null { 1 } else { 15 };
     if rng.chance(null) { "NULL".to_string() } else { literal(rng, column.ty) }
 }
@@ -33,7 +33,7 @@ fn value(rng: &mut Rng, column: &Column) -> String {
 pub fn insert(rng: &mut Rng, schema: &Schema, table: usize, rows: i64) -> Statement {
     let table = &schema.tables[table];
     let mut tuples = Vec::new();
-    // Ascending keys now and then collide with what is there, seldom with each other.
+    // Ascending keys sometimes collide with existing rows but rarely with each other.
     let mut id = rng.between(0, 30);
     for _ in 0..rows {
         let values: Vec<String> = (table.columns.iter().enumerate())
@@ -49,7 +49,7 @@ pub fn insert(rng: &mut Rng, schema: &Schema, table: usize, rows: i64) -> Statem
         2 if table.key == 1 => " ON CONFLICT (id) DO UPDATE SET ref = excluded.ref",
         _ => "",
     };
-    // A single row fails alone, many would mostly fail together.
+    // Large inserts would almost always fail on a conflict, so make them skip conflicting rows.
     let conflict = if rows > 3 && conflict.is_empty() && table.key > 0 { " ON CONFLICT DO NOTHING" } else { conflict };
     let returning = if rng.chance(25) { " RETURNING *" } else { "" };
     Statement::plain(format!("INSERT INTO {} VALUES {}{conflict}{returning}", table.name, tuples.join(", ")))
@@ -65,8 +65,8 @@ pub fn write(rng: &mut Rng, schema: &Schema) -> Statement {
         if rng.chance(50) { by_key(rng) } else { predicate(rng, schema, &[(name.clone(), at)], 2) }
     };
     let choice = rng.below(12);
-    // PostgreSQL looks for duplicates after each row of an UPDATE, Atoll (as the standard has it) after the last: of columns with a
-    // unique index, programs change one row at a time.
+    // PostgreSQL checks uniqueness after each row of an UPDATE, whereas Atoll follows the standard and checks after the
+    // last row. Columns with a unique index are therefore updated one row at a time.
     match choice {
         0..=2 => {
             let rows = rng.between(1, 3);
@@ -74,7 +74,7 @@ pub fn write(rng: &mut Rng, schema: &Schema) -> Statement {
         }
         3..=6 => {
             let column = &table.columns[rng.below(table.columns.len() - 1) + 1];
-            // Of a key, only one row's: which of two rows meets the other first is not determined.
+            // Update a key column in only one row, because the order in which two rows would conflict is unspecified.
             let keyed = table.key == 2 && column.name == "ref";
             let column_value = match column.ty {
                 Ty::Int if rng.chance(50) => format!("{} + 1", column.name),
@@ -95,7 +95,7 @@ pub fn write(rng: &mut Rng, schema: &Schema) -> Statement {
             Statement::plain(format!("UPDATE {name} SET id = {to} WHERE id = {from}{returning}"))
         }
         8 => {
-            // Keys of the other table are unique: at most one match.
+            // The other table's keys are unique, so there is at most one match.
             let other = &schema.tables[0].name;
             if at == 0 {
                 let condition = match table.is_unique("ref") {
@@ -113,7 +113,7 @@ pub fn write(rng: &mut Rng, schema: &Schema) -> Statement {
             }
         }
         9 => {
-            // With the extended protocol.
+            // Use the extended protocol.
             let sql = match rng.below(3) {
                 0 => format!("UPDATE {name} SET {} = $2 WHERE id = $1", last(table)),
                 1 => format!("DELETE FROM {name} WHERE id = $1 AND {} = $2", last(table)),
@@ -136,7 +136,7 @@ fn last(table: &super::schema::Table) -> &str {
     table.columns.last().map_or("id", |c| c.name.as_str())
 }
 
-/// Begins, ends, and savepoints.
+/// Generates a transaction control statement: BEGIN, COMMIT, ROLLBACK or a savepoint command.
 pub fn control(rng: &mut Rng, open: &mut bool) -> Vec<Statement> {
     let one = |sql: &str| vec![Statement::plain(sql)];
     if !*open {

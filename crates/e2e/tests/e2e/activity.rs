@@ -1,31 +1,31 @@
-//! What one connection sees of another one, and ends.
+//! Tests for observing and cancelling other connections' statements, and for statement statistics.
 
 use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use std::time::{Duration, Instant};
 
-/// Another connection's statement is found, and ended, by whoever may.
+/// Checks that one connection can find another's statement in `pg_stat_activity` and cancel it.
 fn is_ended_from_outside(server: &dyn Server) {
-    let mut client = server.connect().expect("it answers");
+    let mut client = server.connect().expect("should connect");
     let asleep = std::thread::scope(|scope| {
         let asleep = scope.spawn(|| {
-            let mut other = server.connect().expect("it answers");
+            let mut other = server.connect().expect("should connect");
             let ended = other.query("SELECT 'far away', pg_sleep(600)").map(|_| ());
-            // The connection goes on.
+            // The connection remains usable.
             (ended, other.query("SELECT 1").map(|reply| reply.rows.len()))
         });
         let until = Instant::now() + Duration::from_secs(60);
         let found = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
                      WHERE state = 'active' AND query LIKE '%far away%' AND pid <> pg_backend_pid()";
-        while client.query(found).expect("it answers").rows.is_empty() {
-            assert!(Instant::now() < until, "the statement is not listed");
+        while client.query(found).expect("query should succeed").rows.is_empty() {
+            assert!(Instant::now() < until, "statement did not appear in pg_stat_activity");
             std::thread::sleep(Duration::from_millis(20));
         }
-        asleep.join().expect("it ends")
+        asleep.join().expect("thread should not panic")
     });
     let (ended, goes_on) = asleep;
-    assert_eq!(ended.expect_err("it was to sleep for longer").sqlstate(), Some("57014"));
-    assert_eq!(goes_on.expect("it goes on"), 1);
+    assert_eq!(ended.expect_err("statement should be cancelled").sqlstate(), Some("57014"));
+    assert_eq!(goes_on.expect("connection should remain usable"), 1);
 }
 
 #[test]
@@ -38,13 +38,13 @@ fn atoll() {
     let server = Atoll::start();
     is_ended_from_outside(&server);
 
-    // Others' statements are their own.
-    let mut client = server.connect().expect("it answers");
-    client.query("CREATE ROLE ann LOGIN").expect("it answers");
-    client.query("SET ROLE ann").expect("it answers");
+    // An unprivileged role cannot see the text of other users' statements.
+    let mut client = server.connect().expect("should connect");
+    client.query("CREATE ROLE ann LOGIN").expect("CREATE ROLE should succeed");
+    client.query("SET ROLE ann").expect("SET ROLE should succeed");
     let others =
         "SELECT count(*) FROM atoll.statements WHERE user_name = 'atoll' AND query <> '<insufficient privilege>'";
-    assert_eq!(client.query(others).expect("it answers").scalar(), Some("0"));
+    assert_eq!(client.query(others).expect("query should succeed").scalar(), Some("0"));
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn statements_are_counted_with_the_copies_that_they_use() {
     run(&mut client, "CREATE SITE other");
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (fragments = 4, sites = 'main, other')");
     run(&mut client, "INSERT INTO t SELECT i, i FROM generate_series(1, 5000) g(i)");
-    // A statement that is bound already is counted again after a reset.
+    // An already bound statement is counted again after a reset.
     for _ in 0..2 {
         run(&mut client, "SELECT pg_stat_statements_reset()");
         run(&mut client, "SELECT n FROM t WHERE id = 1; SELECT n FROM t WHERE id = 2; SELECT id FROM t WHERE n = 3");

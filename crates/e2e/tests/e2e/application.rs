@@ -1,4 +1,5 @@
-//! Applications as people use them: a folder of SQL files, started, asked, changed, killed, and removed.
+//! End-to-end tests for applications (directories of SQL files): starting, querying, changing, killing and removing
+//! them.
 
 use atoll_e2e::http::request;
 use atoll_e2e::repository;
@@ -11,7 +12,7 @@ use tempfile::TempDir;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
-/// An example at ports of its own.
+/// A temporary copy of an example application that uses free ports.
 struct Application {
     directory: TempDir,
     http: u16,
@@ -22,13 +23,13 @@ impl Application {
         Application::of("social", &["8081", "8082", "8083", "5440"])
     }
 
-    /// `ports`: those that stand in its files, the first one for HTTP.
+    /// Copies `example` and replaces each of `ports` in its files with a free port. The first is the HTTP port.
     fn of(example: &str, ports: &[&str]) -> Result<Application, Box<dyn std::error::Error>> {
         let directory = tempfile::Builder::new().prefix("atoll-application-").tempdir()?;
         let own = ports.iter().map(|_| free_port()).collect::<Result<Vec<u16>, _>>()?;
         for file in fs::read_dir(repository().join("examples").join(example))? {
             let file = file?;
-            // Also behind a link.
+            // `fs::metadata` follows symbolic links.
             if fs::metadata(file.path())?.is_file() {
                 let text = fs::read_to_string(file.path())?;
                 let text = ports.iter().zip(&own).fold(text, |text, (from, to)| text.replace(from, &to.to_string()));
@@ -42,7 +43,7 @@ impl Application {
         self.directory.path()
     }
 
-    /// Runs a command in the folder: whether it succeeded, and what it said.
+    /// Runs an `atoll` command in the application's directory. Returns whether it succeeded, and its combined output.
     fn run(&self, arguments: &[&str]) -> Result<(bool, String), Box<dyn std::error::Error>> {
         let mut command = atoll_command()?;
         command.args(arguments).current_dir(self.path()).env("XDG_STATE_HOME", self.path().join("state"));
@@ -71,16 +72,16 @@ impl Application {
         fs::read_to_string(self.path().join(".atoll/log")).unwrap_or_default()
     }
 
-    /// Changes one of its files.
+    /// Replaces `from` with `to` in one of the application's files.
     fn change(&self, file: &str, from: &str, to: &str) -> TestResult {
         let path = self.path().join(file);
         let text = fs::read_to_string(&path)?;
-        assert!(text.contains(from), "{file} has no {from:?}");
+        assert!(text.contains(from), "{file} does not contain {from:?}");
         fs::write(path, text.replace(from, to))?;
         Ok(())
     }
 
-    /// Status and body of an answer; headers are whole lines.
+    /// Sends an HTTP request and returns the response's status and body. Each line of `headers` must end in CRLF.
     fn ask(
         &self,
         method: &str,
@@ -110,7 +111,7 @@ impl Application {
 
 impl Drop for Application {
     fn drop(&mut self) {
-        // It may be stopped already.
+        // Ignore errors, because the application may already be stopped.
         let _ = self.run(&["down"]);
     }
 }
@@ -125,9 +126,9 @@ fn an_application_is_started_changed_killed_and_removed() -> TestResult {
     assert!(said.contains("12 passed, 0 failed") && said.contains("query: the last posts"), "{said}");
     let said = application.ok(&["test", "query"]);
     assert!(said.contains("5 passed") && !said.contains("ingestion"), "{said}");
-    assert!(application.ok(&["up"]).contains("has all that its files say"));
+    assert!(application.ok(&["up"]).contains("with no changes to apply"));
 
-    // An endpoint is replaced, and one that is gone from its file is dropped.
+    // A changed endpoint is replaced, and an endpoint removed from its file is dropped.
     application.change("api.sql", "coalesce(:limit, 20)", "1")?;
     assert!(application.ok(&["up"]).contains("1 replaced"));
     let (_, posts) = application.json("GET", "/api/posts", &Value::Null)?;
@@ -141,10 +142,10 @@ fn an_application_is_started_changed_killed_and_removed() -> TestResult {
     assert_eq!(application.json("GET", "/api/users/ann/stats", &Value::Null)?.0, 404);
     assert_eq!(application.json("GET", "/api/numbers/ann", &Value::Null)?.0, 200);
 
-    // It may move to another file, and get another path; what was granted on it comes back with it.
+    // An endpoint can move to another file or change its path. Its grants are reapplied when it is recreated.
     application.sql("CREATE ROLE ann LOGIN");
     let api = fs::read_to_string(application.path().join("api.sql"))?;
-    let last = api.rfind("-- CREATE").ok_or("the last endpoint")?;
+    let last = api.rfind("-- CREATE").ok_or("could not find the last endpoint")?;
     let grant = "GRANT EXECUTE ON ENDPOINT GET '/api/numbers/{user_id}' TO ann;\n";
     let schema = fs::read_to_string(application.path().join("schema.sql"))?;
     fs::write(application.path().join("api.sql"), &api[..last])?;
@@ -164,7 +165,7 @@ fn an_application_is_started_changed_killed_and_removed() -> TestResult {
     fs::write(application.path().join("schema.sql"), &schema)?;
     application.ok(&["up"]);
 
-    // A table is not: its rows would go.
+    // A changed table is not replaced, because that would delete its rows.
     application.change("schema.sql", "content text NOT NULL,\n    created_at", "content text,\n    created_at")?;
     let said = application.refused(&["up"]);
     assert!(said.contains("schema.sql:12") && said.contains("table posts"), "{said}");
@@ -184,12 +185,12 @@ fn an_application_is_started_changed_killed_and_removed() -> TestResult {
     application.change("schema.sql", "SELECT nonsense;\n", "")?;
     application.ok(&["up"]);
 
-    // A topic that is gone comes back, with its consumer.
+    // A dropped topic is recreated together with its consumer.
     application.sql("DROP TOPIC events CASCADE");
     application.ok(&["up"]);
     assert_eq!(application.sql("SELECT DISTINCT topic FROM atoll.consumers").trim(), "events");
 
-    // What was acknowledged outlasts the process.
+    // Acknowledged writes survive killing the process.
     let before = application.sql("SELECT count(*) FROM posts");
     let process = fs::read_to_string(application.path().join(".atoll/process"))?;
     assert!(Command::new("kill").args(["-KILL", &process]).status()?.success());
@@ -218,7 +219,7 @@ fn endpoints_answer_what_they_are_asked() -> TestResult {
             SELECT count(*) AS things, session_user::text AS caller, current_user::text AS owner FROM things $$",
     );
     let null = &Value::Null;
-    // No digit is lost, and text in a document is text.
+    // Numbers keep their full precision, and a JSON string stays a string in a `jsonb` column.
     let thing = r#"{"name": "it's \"one\"", "facts": "plain", "price": 0.12345678901234567890}"#;
     let (status, answer) = application.ask("PUT", "/things/1", "Content-Type: application/json\r\n", thing)?;
     assert_eq!(
@@ -229,15 +230,15 @@ fn endpoints_answer_what_they_are_asked() -> TestResult {
     let counted = json!([{ "things": 3, "caller": "atoll", "owner": "atoll" }]);
     assert_eq!(application.json("POST", "/things", &several)?, (202, counted));
     assert_eq!(application.json("GET", "/things?id=1&id=3", null)?, (200, json!([{ "id": 1 }, { "id": 3 }])));
-    // One transaction: the first element is not kept when the second is refused.
+    // A request is one transaction, so the first element is rolled back when the second fails.
     let twice = json!([{ "id": 4 }, { "id": 4 }]);
     assert_eq!(application.json("POST", "/things", &twice)?.0, 409);
-    // More than the one row that is returned: nothing is deleted.
+    // A `RETURNS ROW` endpoint that produces several rows fails and deletes nothing.
     assert_eq!(application.json("DELETE", "/things", null)?.1["sqlstate"], "21000");
     assert_eq!(application.sql("SELECT count(*) FROM things").trim(), "3");
     assert_eq!(application.json("DELETE", "/things/3", null)?, (204, Value::Null));
     assert_eq!(application.json("DELETE", "/things/3", null)?.0, 404);
-    // Nothing of a request is kept when there is no row to return.
+    // A `RETURNS ROW` request is rolled back if it produces no row.
     application.sql(
         "CREATE ENDPOINT POST '/things/{thingId}/names' RETURNS ROW AS $$ \
             INSERT INTO things (id, name) VALUES (100, 'kept?'); \
@@ -247,16 +248,16 @@ fn endpoints_answer_what_they_are_asked() -> TestResult {
     assert_eq!(application.json("POST", "/things/99/names", &json!({ "newName": "x" }))?.0, 404);
     assert_eq!(application.json("POST", "/things/1/names", &json!({ "newName": "x" }))?.0, 200);
     assert_eq!(application.sql("DELETE FROM things WHERE id = 100 RETURNING name").lines().next(), Some("kept?"));
-    // The whole body beside its fields.
+    // An endpoint can use `:request_body` together with individual body fields.
     assert_eq!(application.json("POST", "/notes/200", &json!({ "name": "n", "more": 1 }))?.0, 204);
     let note = application.sql("DELETE FROM things WHERE id >= 200 RETURNING name, facts ->> 'more' AS more");
     assert!(note.starts_with("n|1"), "{note}");
 
     for (method, path, body, status, said) in [
-        ("GET", "/things?ids=1", null.clone(), 400, "there is no parameter \"ids\""),
+        ("GET", "/things?ids=1", null.clone(), 400, "unrecognized parameter \"ids\""),
         ("GET", "/things?id=x", null.clone(), 400, "x"),
         ("PUT", "/things/x", json!({}), 400, "\"x\""),
-        ("PUT", "/things/1", json!({ "nme": 1 }), 400, "there is no parameter \"nme\""),
+        ("PUT", "/things/1", json!({ "nme": 1 }), 400, "unrecognized parameter \"nme\""),
         ("PUT", "/things/1", json!([]), 400, "JSON object"),
         ("PATCH", "/things/1", null.clone(), 405, "PATCH"),
         ("GET", "/thing", null.clone(), 404, "/thing"),
@@ -266,12 +267,12 @@ fn endpoints_answer_what_they_are_asked() -> TestResult {
         let message = answer["message"].as_str().unwrap_or_default();
         assert!(got == status && message.contains(said), "{method} {path}: {got} {answer}");
     }
-    // No page of somebody else's has its visitor's browser change anything.
+    // CSRF protection: a page from another origin cannot make a browser modify data.
     let page = "Origin: http://example.com\r\n";
     assert_eq!(application.ask("POST", "/things", page, "")?.0, 415);
     assert_eq!(application.ask("POST", "/things", &format!("{page}Content-Type: text/plain\r\n"), "[]")?.0, 415);
 
-    // Another user needs EXECUTE, and needs nothing on the tables.
+    // Another user needs EXECUTE on the endpoint, but no privileges on the tables.
     application.sql("CREATE ROLE ann LOGIN; GRANT EXECUTE ON ENDPOINT POST '/things' TO ann");
     let ann = "Authorization: Basic YW5uOg==\r\nContent-Type: application/json\r\n";
     let (status, answer) = application.ask("POST", "/things", ann, "[]")?;
@@ -282,13 +283,17 @@ fn endpoints_answer_what_they_are_asked() -> TestResult {
     assert_eq!(application.ask("GET", "/things", ann, "")?.0, 403);
     let (_, described) = application.ask("GET", "/openapi.json", ann, "")?;
     let described: Value = serde_json::from_str(&described)?;
-    assert_eq!(described["paths"]["/things"].as_object().map(serde_json::Map::len), Some(1), "what she may use");
+    assert_eq!(
+        described["paths"]["/things"].as_object().map(serde_json::Map::len),
+        Some(1),
+        "only endpoints that the user may execute should be listed"
+    );
     let (_, described) = application.json("GET", "/openapi.json", null)?;
     let price = &described["paths"]["/things/{id}"]["put"]["requestBody"]["content"]["application/json"]["schema"]["properties"]
         ["price"];
     assert_eq!(price["type"][0], "number");
 
-    // What an endpoint needs stays, and so does the endpoint when the server is started again.
+    // Endpoints and the objects they depend on survive a restart.
     application.ok(&["restart"]);
     assert_eq!(application.json("GET", "/things?id=1", null)?, (200, json!([{ "id": 1 }])));
     Ok(())
@@ -304,10 +309,13 @@ fn the_same_application_runs_on_a_database_server() -> TestResult {
     assert!(application.ok(&["test"]).contains("12 passed, 0 failed"));
     assert_eq!(application.sql("SELECT engine FROM atoll.sites WHERE name = 'shard1'").trim(), "postgres");
     let elsewhere = format!("shard0={}", postgres.url());
-    assert!(application.refused(&["up", "--site", &elsewhere]).contains("MOVE FRAGMENT"), "its rows are here");
+    assert!(
+        application.refused(&["up", "--site", &elsewhere]).contains("MOVE FRAGMENT"),
+        "a site that stores rows cannot be redirected"
+    );
     application.ok(&["up", "--site", &site]);
     assert!(application.refused(&["up", "--site", "shard9=postgres://localhost/x"]).contains("shard0, shard1, shard2"));
-    // From a variable, in a file that the repository does not have.
+    // The site URL can come from a variable in an untracked `.env` file.
     application.ok(&["clean"]);
     postgres.fresh_database();
     fs::write(application.path().join(".env"), format!("SHARD = '{}'\n", postgres.url()))?;
@@ -324,9 +332,13 @@ fn the_same_application_runs_on_a_broker() -> TestResult {
     let application = Application::new()?;
     application.ok(&["up", "--site", &format!("bus=kafka://{}", kafka.bootstrap_servers())]);
     assert!(application.ok(&["test"]).contains("12 passed, 0 failed"));
-    assert_eq!(application.sql("SELECT count(*) FROM events").trim(), "3", "the like that came twice was sent once");
+    assert_eq!(
+        application.sql("SELECT count(*) FROM events").trim(),
+        "3",
+        "the duplicate like should be published only once"
+    );
 
-    // A key whose events were not sent is free again.
+    // An idempotency key is released if its events could not be published.
     let post = || {
         application.ask(
             "POST",
@@ -351,7 +363,7 @@ fn the_news_platform_is_an_application() -> TestResult {
     application.ok(&["up"]);
     let said = application.ok(&["test"]);
     assert!(said.contains("11 passed, 0 failed"), "{said}");
-    // Sent again, the same requests change nothing.
+    // Repeating the same requests changes nothing.
     assert!(application.ok(&["test"]).contains("11 passed, 0 failed"));
     assert_eq!(application.sql("SELECT count(*) FROM reads").trim(), "2");
     application.sql("REFRESH MATERIALIZED VIEW be_read; REFRESH MATERIALIZED VIEW popular_rank");
@@ -375,13 +387,16 @@ fn the_news_platform_loads_its_generated_data() -> TestResult {
     }
 
     let started = application.ok(&["up"]);
-    let url = started.split_whitespace().find(|word| word.starts_with("postgres://")).ok_or("no SQL address")?;
+    let url = started
+        .split_whitespace()
+        .find(|word| word.starts_with("postgres://"))
+        .ok_or("output contains no SQL address")?;
     let http_url = format!("http://127.0.0.1:{}", application.http);
     application.ok(&["load", "--dir", "data", "--url", url]);
     application.ok(&["load", "media", "--blobs", "data/media", "--url", url, "--http-url", &http_url]);
     let joined = "SELECT count(*) FROM reads JOIN users USING (uid) JOIN articles USING (aid)";
     assert_eq!(application.sql(joined).trim(), "1000");
-    // A text and an image for each of the ten articles, and one video.
+    // Each of the ten articles has a text and an image, and one also has a video.
     let named = "SELECT count(*) FROM articles a, media m WHERE m.name IN (a.text, a.image, a.video)";
     assert_eq!(application.sql(named).trim(), "21");
 
@@ -390,7 +405,7 @@ fn the_news_platform_loads_its_generated_data() -> TestResult {
     assert_eq!((status, &ranks[0]["aid"]), (200, &json!("a0")));
     let text = fs::read_to_string(application.path().join("data/media/text_a0.txt"))?;
     assert_eq!(application.ask("GET", "/api/media/text_a0.txt", "", "")?, (200, text));
-    // The keys that checks.http writes are still free.
+    // The generated data does not use the keys that `checks.http` writes.
     application.ok(&["test"]);
     Ok(())
 }

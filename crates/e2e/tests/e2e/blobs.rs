@@ -1,4 +1,6 @@
-//! Blobs as applications use them: bytes come and go as they are, from files and from an object store, and no crash leaves a row without them.
+//! End-to-end tests for blobs stored in files or in an object store.
+//!
+//! Downloads return exactly the uploaded bytes, and a crash never leaves a blob's row without its content.
 
 use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::http::{Answer, request};
@@ -15,7 +17,7 @@ use std::time::{Duration, Instant};
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
-/// Larger than a part of an upload to an object store.
+/// A blob size that exceeds one part of a multipart upload to an object store.
 const LARGE: usize = 40 << 20;
 
 fn random(seed: u64, bytes: usize) -> Vec<u8> {
@@ -38,12 +40,16 @@ fn bytes_come_and_go(atoll: &mut Atoll) -> Outcome {
         let answer = bring(atoll, &bytes)?;
         let id = answer.field("id").ok_or_else(|| format!("{answer:?}"))?;
         assert_eq!((answer.status, answer.header("location")), (201, Some(format!("/blobs/{id}").as_str())));
-        assert_eq!(bring(atoll, &bytes)?.field("id").as_ref(), Some(&id), "the same bytes are the same blob");
+        assert_eq!(
+            bring(atoll, &bytes)?.field("id").as_ref(),
+            Some(&id),
+            "identical content should have the same blob ID"
+        );
         let path = format!("/blobs/{id}");
         let whole = get(atoll, &path, &[])?;
         assert!(whole.status == 200 && whole.body == bytes, "{} bytes, status {}", whole.body.len(), whole.status);
         assert_eq!(whole.header("content-type"), Some("image/png"));
-        let tag = whole.header("etag").ok_or("no tag")?;
+        let tag = whole.header("etag").ok_or("response has no ETag")?;
         assert_eq!(get(atoll, &path, &[&format!("If-None-Match: {tag}")])?.status, 304);
         if !bytes.is_empty() {
             let part = get(atoll, &path, &["Range: bytes=100-299"])?;
@@ -56,14 +62,14 @@ fn bytes_come_and_go(atoll: &mut Atoll) -> Outcome {
     }
     assert_eq!(get(atoll, "/blobs/none", &[])?.status, 404);
 
-    // A reference is a foreign key, and an endpoint gives the bytes to whoever may call it.
+    // A blob reference is a foreign key. An endpoint serves the blob to any user who may call the endpoint.
     let mut client = connect(atoll);
     run(&mut client, "CREATE TABLE articles (aid text PRIMARY KEY, picture text REFERENCES atoll.blobs)");
     run(
         &mut client,
         "CREATE ENDPOINT GET '/api/articles/{aid}/picture' RETURNS BLOB AS SELECT picture FROM articles WHERE aid = :aid",
     );
-    let id = bring(atoll, b"a picture")?.field("id").ok_or("no id")?;
+    let id = bring(atoll, b"a picture")?.field("id").ok_or("response has no blob ID")?;
     run(&mut client, &format!("INSERT INTO articles VALUES ('a1', '{id}'), ('a2', NULL)"));
     assert_eq!(refused(&mut client, "INSERT INTO articles VALUES ('a3', 'none')").0, "23503");
     let shown = get(atoll, "/api/articles/a1/picture", &["Range: bytes=2-"])?;
@@ -73,7 +79,7 @@ fn bytes_come_and_go(atoll: &mut Atoll) -> Outcome {
     }
     assert_eq!(refused(&mut client, &format!("DELETE FROM atoll.blobs WHERE id = '{id}'")).0, "23503");
 
-    // What is referred to stays, what has not been for more than a day goes, with its bytes.
+    // Referenced blobs are retained. Blobs unreferenced for more than a day are deleted together with their content.
     run(&mut client, "UPDATE atoll.blobs SET unused_since = now() - interval '2 days'");
     atoll.terminate()?;
     atoll.restart()?;
@@ -87,7 +93,7 @@ fn bytes_come_and_go(atoll: &mut Atoll) -> Outcome {
     Ok(())
 }
 
-/// Brings a blob that takes a second.
+/// Uploads a blob with a one-second pause in the middle of the body.
 fn slowly(address: std::net::SocketAddr) -> std::io::Result<String> {
     let mut stream = std::net::TcpStream::connect(address)?;
     write!(stream, "POST /blobs HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: 8\r\n\r\nslow")?;
@@ -124,13 +130,14 @@ fn blobs_are_files() -> Outcome {
     fs::write(&file, "cut")?;
     assert_eq!(findings(&atoll), ["unreadable"]);
     fs::remove_file(&file)?;
-    assert_eq!(findings(&atoll), ["missing"], "VERIFY finds what somebody has removed");
-    assert_eq!(bring(&atoll, b"a picture")?.status, 201, "the bytes are brought anew");
+    assert_eq!(findings(&atoll), ["missing"], "VERIFY should report the deleted file");
+    assert_eq!(bring(&atoll, b"a picture")?.status, 201, "uploading again should restore the content");
     assert_eq!(findings(&atoll), Vec::<String>::new());
     Ok(())
 }
 
-/// The sweeper takes nothing that somebody refers to, or is about to, and nothing cascades from it.
+/// The sweeper never deletes a blob that is referenced, even by an uncommitted transaction, so it never triggers a
+/// cascading delete.
 #[test]
 fn what_is_referred_to_stays() -> Outcome {
     let mut atoll = Atoll::start();
@@ -141,7 +148,7 @@ fn what_is_referred_to_stays() -> Outcome {
     run(&mut client, "UPDATE atoll.blobs SET unused_since = now() - interval '2 days'");
     atoll.terminate()?;
     atoll.restart()?;
-    // While the sweeper may be at work.
+    // Add a reference while the sweeper may be running.
     let mut client = connect(&atoll);
     run(&mut client, "BEGIN");
     let took = client.query(&format!("INSERT INTO pictures VALUES (1, '{}')", ids[1])).is_ok();
@@ -157,7 +164,7 @@ fn what_is_referred_to_stays() -> Outcome {
     Ok(())
 }
 
-/// The kinds of what VERIFY finds of blobs.
+/// Runs VERIFY and returns the kind of each problem that it reports.
 fn findings(atoll: &Atoll) -> Vec<String> {
     let found = connect(atoll).query("VERIFY").unwrap_or_else(|e| panic!("VERIFY: {e}"));
     let kinds = found.rows.into_iter().filter_map(|row| row.into_iter().nth(3)?);
@@ -178,12 +185,12 @@ fn blobs_are_objects_of_a_store() -> Outcome {
     let mut client = connect(&atoll);
     assert_eq!(refused(&mut client, "DROP SITE media").0, "2BP01");
     assert_eq!(findings(&atoll), Vec::<String>::new());
-    // Whoever writes a blob while the site changes is told so, and not that it is kept.
+    // An upload that overlaps a change to the site must fail instead of being acknowledged.
     let address = atoll.http_address();
     let slow = std::thread::spawn(move || slowly(address));
     std::thread::sleep(Duration::from_millis(300));
     run(&mut client, "ALTER SITE media OPTIONS (ADD region 'eu-central-1')");
-    let answer = slow.join().map_err(|_| "a panic")??;
+    let answer = slow.join().map_err(|_| "upload thread panicked")??;
     assert!(answer.contains("409") || answer.contains("400"), "{answer}");
     run(&mut client, "ALTER SITE media OPTIONS (SET secret_key 'wrong')");
     let answer = bring(&atoll, b"something")?;
@@ -207,37 +214,37 @@ fn no_crash_leaves_a_row_without_its_bytes() -> Outcome {
                         let bytes = random(rng.bits(), 1 + rng.below(300_000));
                         let Ok(answer) = bring(atoll, &bytes) else { return };
                         if answer.status == 201 {
-                            known.lock().expect("no panic").extend(answer.field("id"));
+                            known.lock().expect("mutex should not be poisoned").extend(answer.field("id"));
                         }
                     }
                 });
             }
             std::thread::sleep(Duration::from_millis(400));
-            let process = atoll_e2e::server::Server::process_id(&atoll).expect("it runs");
+            let process = atoll_e2e::server::Server::process_id(&atoll).expect("server should be running");
             Command::new("kill").args(["-KILL", &process.to_string()]).status().expect("kill");
             stop.store(true, Ordering::Relaxed);
         });
         atoll.kill();
         atoll.restart()?;
         let ids = rows(&mut connect(&atoll), "SELECT id FROM atoll.blobs");
-        for id in known.lock().expect("no panic").iter() {
-            assert!(ids.contains(id), "a blob that was confirmed is gone");
+        for id in known.lock().expect("mutex should not be poisoned").iter() {
+            assert!(ids.contains(id), "an acknowledged blob is missing");
         }
         assert_eq!(findings(&atoll), Vec::<String>::new());
     }
-    let known = known.into_inner().expect("no panic");
+    let known = known.into_inner().expect("mutex should not be poisoned");
     println!("{} blobs over 6 crashes, {} files", known.len(), files(&atoll).len());
-    assert!(known.len() > 20, "hardly any blob was brought");
+    assert!(known.len() > 20, "too few blobs were uploaded");
     for id in known.iter().step_by(7) {
         let answer = get(&atoll, &format!("/blobs/{id}"), &[])?;
         let again = bring(&atoll, &answer.body)?;
         assert_eq!(
             (answer.status, again.field("id").as_ref()),
             (200, Some(id)),
-            "its bytes are those that it was made of"
+            "downloaded content should match the blob ID"
         );
     }
-    // What uploads have left goes when it is a week old.
+    // Files left by incomplete uploads are deleted after a week.
     for file in files(&atoll) {
         Command::new("touch").args(["-d", "8 days ago"]).arg(&file).status()?;
     }
@@ -246,7 +253,7 @@ fn no_crash_leaves_a_row_without_its_bytes() -> Outcome {
     let rows = rows(&mut connect(&atoll), "SELECT object FROM atoll.blobs").len();
     let began = Instant::now();
     while files(&atoll).len() != rows {
-        assert!(began.elapsed() < Duration::from_secs(30), "{} files of {rows} blobs", files(&atoll).len());
+        assert!(began.elapsed() < Duration::from_secs(30), "found {} files for {rows} blobs", files(&atoll).len());
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(findings(&atoll), Vec::<String>::new());

@@ -26,7 +26,7 @@ fn a_body_that_is_announced_as_too_large_is_not_asked_for() {
     for (line, length) in [("POST /blobs", (64_u64 << 30) + 1), ("POST /query", 1 << 30)] {
         let length = format!("Content-Length: {length}");
         let head = [line, length.as_str(), "Content-Type: application/json", "Expect: 100-continue"];
-        let response = request(atoll.http_address(), &head, &[]).expect("the server responds");
+        let response = request(atoll.http_address(), &head, &[]).expect("server should respond");
         assert_eq!(response.status, 413, "{line}");
     }
 }

@@ -1,6 +1,7 @@
-//! Real clients. Each script of `tests/clients` also runs on PostgreSQL, which shows that it asks for what PostgreSQL does.
+//! Compatibility tests with real clients. Each script in `tests/clients` also runs against PostgreSQL, to confirm that
+//! it expects PostgreSQL's behavior.
 //!
-//! `scripts/test` installs the clients in `target/test-env`; `ATOLL_TEST_ENV` names another place.
+//! `scripts/test` installs the clients in `target/test-env`. Set `ATOLL_TEST_ENV` to use another directory.
 
 use atoll_e2e::repository;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
@@ -8,17 +9,17 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// Where the clients are installed.
+/// Returns the directory in which the clients are installed.
 pub(crate) fn environment() -> PathBuf {
     if let Some(directory) = std::env::var_os("ATOLL_TEST_ENV") {
         return directory.into();
     }
-    // target/PROFILE/deps/TEST
-    let program = std::env::current_exe().expect("the test's own path");
-    program.ancestors().nth(3).expect("a test lies in target").join("test-env")
+    // The test binary is `target/PROFILE/deps/TEST`.
+    let program = std::env::current_exe().expect("test binary should have a path");
+    program.ancestors().nth(3).expect("test binary should be in the target directory").join("test-env")
 }
 
-/// Runs a client; its output if it succeeds.
+/// Runs a client with `input` on stdin and returns its output. Panics if the client fails.
 fn run(command: &mut Command, input: &str) -> String {
     let shown = format!("{command:?}");
     let mut child = command
@@ -29,15 +30,15 @@ fn run(command: &mut Command, input: &str) -> String {
         .env("PSQLRC", "/dev/null")
         .env_remove("PGOPTIONS")
         .spawn()
-        .unwrap_or_else(|e| panic!("{shown}: {e}; scripts/test installs it"));
-    let mut stdin = child.stdin.take().expect("it was piped");
+        .unwrap_or_else(|e| panic!("could not run {shown}: {e}; run scripts/test to install it"));
+    let mut stdin = child.stdin.take().expect("stdin should be piped");
     let input = input.to_string();
     let writer = std::thread::spawn(move || {
-        // It may have ended already, which its status tells.
+        // The client may already have exited. Its exit status is checked below.
         let _ = stdin.write_all(input.as_bytes());
     });
-    let output = child.wait_with_output().expect("its output");
-    writer.join().expect("no panic");
+    let output = child.wait_with_output().expect("should read the client's output");
+    writer.join().expect("writer thread should not panic");
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{shown}: {}\n{out}\n{err}", output.status);
     format!("{out}\n{err}")
@@ -77,10 +78,14 @@ fn pgjdbc(server: &dyn Server) {
 }
 
 fn psql(server: &dyn Server) {
-    let script = std::fs::read_to_string(repository().join("tests/clients/psql.sql")).expect("the script");
+    let script =
+        std::fs::read_to_string(repository().join("tests/clients/psql.sql")).expect("psql.sql should be readable");
     let output = run(Command::new("psql").args(["-X", "-d"]).arg(server.url()), &script);
     let section = |name: &str| {
-        let from = output.split_once(&format!("== {name}\n")).unwrap_or_else(|| panic!("no {name} in\n{output}")).1;
+        let from = output
+            .split_once(&format!("== {name}\n"))
+            .unwrap_or_else(|| panic!("section {name} is missing from the output:\n{output}"))
+            .1;
         from.split("\n== ").next().unwrap_or_default().to_string()
     };
     for (name, words) in [
@@ -127,10 +132,10 @@ fn psql(server: &dyn Server) {
     ] {
         let text = section(name);
         for word in words {
-            assert!(text.contains(word), "{word:?} is missing in {name}:\n{text}");
+            assert!(text.contains(word), "{word:?} is missing from section {name}:\n{text}");
         }
     }
-    assert!(!section("dt pattern").contains("ps_empty"), "the pattern is not looked at");
+    assert!(!section("dt pattern").contains("ps_empty"), "the pattern was ignored");
 }
 
 fn pgbench(server: &dyn Server) {
@@ -142,7 +147,7 @@ fn pgbench(server: &dyn Server) {
         run(&mut command, "")
     };
     bench(&["-i", "-s", "1", "-q"]);
-    let mut client = server.connect().expect("a connection");
+    let mut client = server.connect().expect("should connect");
     let mut one = |sql: &str| {
         let reply = client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
         reply.scalar().unwrap_or("NULL").to_string()
@@ -157,11 +162,12 @@ fn pgbench(server: &dyn Server) {
             .and_then(|n| n.split('/').next()?.parse::<u64>().ok())
             .unwrap_or_else(|| panic!("{output}"))
     };
-    // Without -n it vacuums first, and empties the history, which is to be counted in the end.
+    // Without `-n`, pgbench first vacuums and truncates the history table. Run this first, because the history rows are
+    // counted at the end.
     assert_eq!(processed(&bench(&["-S", "-t", "10"])), 10);
     for mode in ["simple", "extended", "prepared"] {
         assert_eq!(processed(&bench(&["-n", "-S", "-M", mode, "-c", "4", "-j", "2", "-t", "200"])), 800);
-        // One client by itself first: with several, branch rows are contended.
+        // Start with a single client, because several clients contend for the branch rows.
         assert_eq!(processed(&bench(&["-n", "-M", mode, "-c", "1", "-t", "50"])), 50);
         assert_eq!(processed(&bench(&["-n", "-M", mode, "-c", "4", "-j", "2", "-t", "50"])), 200);
     }
@@ -173,27 +179,27 @@ fn pgbench(server: &dyn Server) {
     }
 }
 
-/// tokio-postgres: every type in binary, both ways.
+/// Checks with tokio-postgres that each type round-trips in binary format.
 fn tokio_postgres(server: &dyn Server) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime should start");
     runtime.block_on(async {
         let (client, connection) =
-            tokio_postgres::connect(&server.url(), tokio_postgres::NoTls).await.expect("a connection");
+            tokio_postgres::connect(&server.url(), tokio_postgres::NoTls).await.expect("should connect");
         let connection = tokio::spawn(connection);
         client
             .batch_execute(
                 "CREATE TABLE tp (id bigint PRIMARY KEY, b boolean, i2 smallint, i4 int, f4 real, f8 float8, t text, y bytea, ia int[], ta text[])",
             )
             .await
-            .expect("a table");
-        let insert = client.prepare("INSERT INTO tp VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)").await.expect("a plan");
+            .expect("CREATE TABLE should succeed");
+        let insert = client.prepare("INSERT INTO tp VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)").await.expect("statement should be prepared");
         let (bytes, numbers, texts) = (vec![0_u8, 255], vec![Some(1), None], vec!["a".to_string(), "b,\"".to_string()]);
         let n = client
             .execute(&insert, &[&1_i64, &true, &-2_i16, &3_i32, &0.5_f32, &1e300_f64, &"ä", &bytes, &numbers, &texts])
             .await
-            .expect("a row");
+            .expect("INSERT should succeed");
         assert_eq!(n, 1);
-        client.execute("INSERT INTO tp (id) VALUES ($1)", &[&2_i64]).await.expect("a row of NULLs");
+        client.execute("INSERT INTO tp (id) VALUES ($1)", &[&2_i64]).await.expect("INSERT of NULLs should succeed");
         let rows = client.query("SELECT * FROM tp ORDER BY id", &[]).await.expect("rows");
         let row = &rows[0];
         assert_eq!((row.get::<_, i64>(0), row.get::<_, bool>(1), row.get::<_, i16>(2), row.get::<_, i32>(3)), (1, true, -2, 3));
@@ -207,15 +213,15 @@ fn tokio_postgres(server: &dyn Server) {
             1 => rows[1].get::<_, Option<bool>>(c).is_none(),
             _ => true,
         }));
-        let sum: Option<i64> = client.query_one("SELECT sum(i4) FROM tp", &[]).await.expect("a sum").get(0);
+        let sum: Option<i64> = client.query_one("SELECT sum(i4) FROM tp", &[]).await.expect("query should succeed").get(0);
         assert_eq!(sum, Some(3));
         let error = client
             .execute(&insert, &[&1_i64, &true, &0_i16, &0_i32, &0_f32, &0_f64, &"", &bytes, &numbers, &texts])
             .await
-            .expect_err("a duplicate");
+            .expect_err("duplicate key should be rejected");
         assert_eq!(error.code().map(tokio_postgres::error::SqlState::code), Some("23505"));
         drop(client);
-        connection.await.expect("no panic").expect("the connection ends well");
+        connection.await.expect("connection task should not panic").expect("connection should close cleanly");
     });
 }
 
@@ -241,14 +247,14 @@ on_both!(psql, pgbench, psycopg, sqlalchemy, asyncpg, node_postgres, pgjdbc, tok
 
 #[test]
 fn the_console_at_three_nodes_of_which_one_dies() {
-    let page_port = atoll_e2e::server::free_port().expect("a port");
+    let page_port = atoll_e2e::server::free_port().expect("a port should be free");
     let origin = format!("http://127.0.0.1:{page_port}");
     let cluster = atoll_e2e::cluster::Cluster::start_with(3, &|_| vec![("ATOLL_CORS_ORIGINS", origin.clone())]);
     let has_sites = "SELECT count(DISTINCT node) FROM atoll.sites";
     cluster
         .eventually("each node has a site", |client| Ok(client.query(has_sites)?.scalar() == Some("3")))
-        .expect("they come");
-    let (used, victim) = (cluster.node(1), cluster.node(3).process_id().expect("it runs"));
+        .expect("sites should be created");
+    let (used, victim) = (cluster.node(1), cluster.node(3).process_id().expect("node should be running"));
     let mut command = Command::new("node");
     command
         .env("NODE_PATH", environment().join("node/node_modules"))
@@ -265,7 +271,7 @@ fn the_console_at_three_nodes_of_which_one_dies() {
 
 #[test]
 fn collectors_get_the_log() {
-    let atoll = atoll_e2e::server::atoll_command().expect("it is built");
+    let atoll = atoll_e2e::server::atoll_command().expect("atoll binary should be built");
     let mut command = Command::new(environment().join("venv/bin/python"));
     run(command.arg(repository().join("tests/clients/logs_test.py")).arg(atoll.get_program()), "");
 }

@@ -1,4 +1,4 @@
-//! The command line and the HTTP port of a real `atoll`.
+//! Tests for the command line and the HTTP API of the `atoll` binary.
 
 use atoll_e2e::http::request;
 use atoll_e2e::server::{Atoll, PostgreSql, Server, atoll_command, free_port};
@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 fn atoll() -> Command {
-    atoll_command().expect("the program is built")
+    atoll_command().expect("atoll binary should be built")
 }
 
 fn run(command: &mut Command) -> Output {
@@ -21,19 +21,19 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn the_example_configuration_is_a_configuration() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     let example = run(atoll().args(["config", "--example"]));
     assert!(example.status.success(), "{}", text(&example));
     let file = directory.path().join("atoll.toml");
-    std::fs::write(&file, &example.stdout).expect("a file");
+    std::fs::write(&file, &example.stdout).expect("should write the file");
     let shown = run(atoll().args(["config", "--config"]).arg(&file));
     assert!(shown.status.success(), "{}", text(&shown));
-    std::fs::write(&file, "no_such_setting = 1\n").expect("a file");
+    std::fs::write(&file, "no_such_setting = 1\n").expect("should write the file");
     let refused = run(atoll().args(["config", "--config"]).arg(&file));
     assert!(!refused.status.success() && text(&refused).contains("no_such_setting"), "{}", text(&refused));
 }
 
-/// The shell speaks the protocol to any server: PostgreSQL shows what is expected of Atoll.
+/// The shell works with any PostgreSQL-compatible server, so PostgreSQL serves as the reference.
 #[test]
 fn the_shell_prints_what_it_is_asked_for() {
     let (postgres, atoll_server) = (PostgreSql::start(), Atoll::start());
@@ -62,13 +62,13 @@ fn the_shell_prints_what_it_is_asked_for() {
 #[test]
 fn a_load_keeps_good_rows_and_writes_down_bad_ones() {
     let server = Atoll::start();
-    let mut client = server.connect().expect("it answers");
+    let mut client = server.connect().expect("should connect");
     for n in 1..=2 {
-        client.query(&format!("CREATE SITE s{n} ENGINE embedded")).expect("a site");
+        client.query(&format!("CREATE SITE s{n} ENGINE embedded")).expect("CREATE SITE should succeed");
     }
     let create = "CREATE TABLE people (id int PRIMARY KEY, name text NOT NULL, age int CHECK (age >= 0)) PARTITION BY HASH (id) WITH (fragments = 4, sites = 's1, s2')";
-    client.query(create).expect("a table");
-    let directory = tempfile::tempdir().expect("a directory");
+    client.query(create).expect("CREATE TABLE should succeed");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join("people.csv");
     let mut csv = "id,name,age\n".to_string();
     for id in 1..=5000 {
@@ -80,19 +80,19 @@ fn a_load_keeps_good_rows_and_writes_down_bad_ones() {
             _ => format!("{id},name {id},{}\n", id % 90),
         };
     }
-    std::fs::write(&file, csv).expect("a file");
+    std::fs::write(&file, csv).expect("should write the file");
     let output = run(atoll().args(["load", "--url", &server.url(), "--max-errors", "10", "people"]).arg(&file));
     assert!(output.status.success(), "{}", text(&output));
     let mut one = |sql: &str| client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}")).scalar().map(str::to_string);
     assert_eq!(one("SELECT count(*) FROM people").as_deref(), Some("4996"));
     assert_eq!(one("SELECT name FROM people WHERE id = 1").as_deref(), Some("name 1"));
-    let rejects = std::fs::read_to_string(directory.path().join("people.csv.rej")).expect("the reject file");
+    let rejects = std::fs::read_to_string(directory.path().join("people.csv.rej")).expect("reject file should exist");
     let lines: Vec<&str> = rejects.lines().collect();
-    assert_eq!(lines.len(), 5, "a header and four rows:\n{rejects}");
+    assert_eq!(lines.len(), 5, "expected a header and four rows:\n{rejects}");
     for (line, sqlstate) in [("101", "22P02"), ("201", "23502"), ("301", "23514"), ("401", "23505")] {
         assert!(lines.iter().any(|l| l.starts_with(&format!("{line},{sqlstate},"))), "{line}, {sqlstate}:\n{rejects}");
     }
-    // Too many bad rows, and a table that is not there.
+    // The load fails if there are too many invalid rows or the table does not exist.
     let output = run(atoll().args(["load", "--url", &server.url(), "--max-errors", "1", "people"]).arg(&file));
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
     let output = run(atoll().args(["load", "--url", &server.url(), "nosuch"]).arg(&file));
@@ -100,18 +100,19 @@ fn a_load_keeps_good_rows_and_writes_down_bad_ones() {
     // JSON lines.
     let file = directory.path().join("people.jsonl");
     std::fs::write(&file, "{\"id\": 6001, \"name\": \"json\", \"age\": null}\n{\"name\": \"lines\", \"id\": 6002}\n")
-        .expect("a file");
+        .expect("should write the file");
     let output = run(atoll().args(["load", "--url", &server.url(), "people"]).arg(&file));
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(one("SELECT count(*) FROM people WHERE id > 6000").as_deref(), Some("2"));
 }
 
-/// A server gets its first password by a file, and listens beyond loopback then. Later ones in that file change nothing.
+/// `--password-file` sets the initial password, which lets the server listen on non-loopback addresses. Later changes
+/// to the file have no effect.
 #[test]
 fn a_file_has_the_first_password() -> Result<(), Box<dyn std::error::Error>> {
     let directory = tempfile::tempdir()?;
     let (file, port) = (directory.path().join("password"), free_port()?);
-    // Who listens at loopback alone listens at 127.0.0.1.
+    // A server restricted to loopback listens only on 127.0.0.1, so it would not be reachable at 127.0.0.2.
     let url = |password: &str| format!("postgres://atoll:{password}@127.0.0.2:{port}/atoll");
     let ask = |password: &str| run(atoll().args(["sql", "-c", "SELECT current_user", &url(password)]));
     for written in ["s3cret\n", "another\n"] {
@@ -136,10 +137,10 @@ fn a_file_has_the_first_password() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// One request; the status and the body.
+/// Sends one HTTP request and returns the response's status and body.
 fn http(server: &Atoll, method: &str, path: &str, body: &str) -> (u16, String) {
     let head = [&format!("{method} {path}"), "Content-Type: application/json"];
-    let response = request(server.http_address(), &head, body.as_bytes()).expect("the server responds");
+    let response = request(server.http_address(), &head, body.as_bytes()).expect("server should respond");
     (response.status, response.text())
 }
 
@@ -184,7 +185,7 @@ fn http_answers() {
 
 #[test]
 fn a_demo_ends_by_itself_with_its_answers() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     let demo = || {
         let mut command = atoll();
         command.current_dir(directory.path()).args(["demo", "--scale", "0.001", "--exit", "--data", "news"]);
@@ -193,7 +194,8 @@ fn a_demo_ends_by_itself_with_its_answers() {
     let output = run(&mut demo());
     assert!(output.status.success(), "{}", text(&output));
     assert!(text(&output).contains("Beijing"), "{}", text(&output));
-    // The default scale suits the build, and a build that is not optimized says so. An explicit scale is used as given.
+    // The default scale depends on the build profile, and an unoptimized build prints a notice. An explicit scale is
+    // used as given.
     let help = text(&run(atoll().args(["demo", "--help"])));
     let is_optimized = !help.contains("[default: 0.05]");
     assert_eq!(text(&output).matches("not an optimized build").count(), usize::from(!is_optimized));
@@ -201,7 +203,7 @@ fn a_demo_ends_by_itself_with_its_answers() {
         assert!(!profile.ends_with(if is_optimized { "debug" } else { "release" }), "{help}");
     }
     assert!(text(&output).contains(" 1,000 rows"), "{}", text(&output));
-    // Again, on the data that is there.
+    // A second run reuses the existing data.
     let output = run(&mut demo());
     assert!(output.status.success(), "{}", text(&output));
 }

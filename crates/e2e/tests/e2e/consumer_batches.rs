@@ -125,7 +125,7 @@ fn batches_give_the_result_of_single_events() {
             ..KEYED
         },
         Case { statements: "INSERT INTO u SELECT k::bigint, count(*) FROM ev GROUP BY k::bigint", ..KEYED },
-        // The planner refuses the batch form of this one, so it falls back to single events.
+        // The planner rejects the batched form of this statement, so the consumer falls back to single events.
         Case {
             rows: "INSERT INTO t VALUES (1, 100), (3, 300)",
             statements: "INSERT INTO u SELECT ev.k AS event_id, t.v FROM ev JOIN t ON t.k = ev.k",
@@ -181,7 +181,7 @@ fn the_metrics_of_a_dropped_consumer_disappear() {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     let series = || {
-        let response = request(atoll.http_address(), &["GET /metrics"], b"").expect("the server responds");
+        let response = request(atoll.http_address(), &["GET /metrics"], b"").expect("server should respond");
         String::from_utf8_lossy(&response.body).matches("{consumer=\"c\"").count()
     };
     run(&mut client, "CREATE TOPIC ev (n int); CREATE TABLE t (n int)");

@@ -1,6 +1,7 @@
-//! Topics and consumers as applications use them: each event counts once, whatever dies, and a bad one holds up nobody.
+//! End-to-end tests for topics and consumers.
 //!
-//! `ATOLL_EVENTS_SECONDS` bounds the time of the crashes.
+//! Each event is processed exactly once despite crashes, and an event that fails does not block the others.
+//! `ATOLL_EVENTS_SECONDS` sets the duration of the crash test.
 
 use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::budget;
@@ -26,12 +27,12 @@ fn events_are_worked_on_as_they_come() {
     becomes(&mut client, "SELECT content FROM posts ORDER BY id", &["before", "after"]);
     becomes(&mut client, "SELECT topic, waiting, rejected, last_error FROM atoll.consumers", &["events,0,0,-"]);
 
-    // Nothing of a transaction that is rolled back.
+    // Events from a transaction that rolls back are not delivered.
     run(&mut client, "BEGIN");
     run(&mut client, "INSERT INTO events VALUES ('post', '{\"content\": \"never\"}')");
     run(&mut client, "ROLLBACK");
 
-    // An event that cannot be worked on is set aside, alone, and tried again when asked for.
+    // Only the failing event is dead-lettered. `ALTER CONSUMER ... RETRY` processes it again.
     run(
         &mut client,
         "INSERT INTO events SELECT 'post', jsonb_build_object('content', CASE WHEN n <> 5 THEN n::text END) FROM generate_series(1, 9) n",
@@ -47,7 +48,8 @@ fn events_are_worked_on_as_they_come() {
     becomes(&mut client, "SELECT count(*) FROM posts WHERE content = 'empty'", &["1"]);
     becomes(&mut client, "SELECT count(*) FROM atoll.rejected_posts", &["0"]);
 
-    // While it may not work, its events wait, it says why, and it goes on by itself.
+    // While a consumer lacks a privilege, it reports the error and its events wait. It resumes automatically once the
+    // privilege is granted.
     run(&mut client, "CREATE TABLE log (n int)");
     run(
         &mut client,
@@ -102,7 +104,7 @@ fn what_makes_no_sense_is_refused() {
         run(&mut client, "INSERT INTO events VALUES (1)");
         assert_eq!(refused(&mut client, statement).0, sqlstate, "{statement}");
     }
-    // Who may write to the topic need not know of its consumers.
+    // Writing to a topic requires no privileges on its consumers.
     run(&mut client, "CREATE ROLE ann");
     run(&mut client, "GRANT INSERT ON events TO ann; GRANT ALL ON ALL TABLES IN SCHEMA public TO ann");
     run(&mut client, "SET ROLE ann");
@@ -127,14 +129,14 @@ fn what_a_transaction_does_not_see_is_not_forgotten() {
     run(&mut other, "INSERT INTO events VALUES (1)");
     assert_eq!(refused(&mut client, create).0, "25001");
     run(&mut client, "ROLLBACK");
-    // A writer that began before the consumer, and ends after it was asked for.
+    // This writer starts before CREATE CONSUMER is issued and commits afterwards.
     run(&mut other, "BEGIN");
     run(&mut other, "INSERT INTO events VALUES (2)");
     std::thread::scope(|scope| {
         let created = scope.spawn(|| run(&mut client, create));
         std::thread::sleep(Duration::from_millis(200));
         run(&mut other, "COMMIT");
-        created.join().expect("it is created");
+        created.join().expect("CREATE CONSUMER should succeed");
     });
     run(&mut other, "INSERT INTO events VALUES (3)");
     becomes(&mut other, "SELECT n FROM t ORDER BY n", &["1", "2", "3"]);
@@ -163,7 +165,7 @@ fn a_materialized_view_is_refreshed_with_its_owners_rights() {
     assert_eq!(refused(&mut client, "REFRESH MATERIALIZED VIEW v").0, "42501");
     run(&mut client, "REFRESH MATERIALIZED VIEW who");
     assert_eq!(rows(&mut client, "SELECT name, current_user::text, nextval('counter') FROM who"), ["ann,atoll,1"]);
-    // By itself, once its time has come and there is something new.
+    // A view refreshes automatically once its interval has elapsed and its input has changed.
     run(&mut client, "CREATE TABLE t (n int)");
     run(&mut client, "CREATE MATERIALIZED VIEW c WITH (refresh = '1 second') AS SELECT count(*) AS n FROM t");
     run(&mut client, "INSERT INTO t VALUES (1)");
@@ -224,7 +226,7 @@ fn all_that_an_application_is_made_of_can_be_given_away() {
     becomes(&mut client, "SELECT n FROM t", &["1"]);
 }
 
-/// Sends numbers, and returns those that were acknowledged, and those of which nobody knows.
+/// Publishes consecutive numbers as events. Returns the acknowledged numbers and those whose outcome is unknown.
 fn produce(server: &dyn Server, from: i64, stop: &AtomicBool) -> (Vec<i64>, Vec<i64>) {
     let (mut sure, mut unsure) = (vec![], vec![]);
     let Ok(mut client) = server.connect() else { return (sure, unsure) };
@@ -247,14 +249,14 @@ fn produce(server: &dyn Server, from: i64, stop: &AtomicBool) -> (Vec<i64>, Vec<
 #[test]
 fn each_event_counts_once_over_crashes_of_everything() {
     let (mut atoll, postgres) = (Atoll::start(), PostgreSql::start());
-    let mut mariadb = MariaDb::start(&[]).expect("a private MariaDB");
+    let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
     let mut client = connect(&atoll);
-    let database = mariadb.fresh_database().expect("a database");
+    let database = mariadb.fresh_database().expect("should create a database");
     let first = postgres.url();
     run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{first}')"));
     run(&mut client, &format!("CREATE SITE maria ENGINE mysql OPTIONS (url '{database}')"));
     run(&mut client, "CREATE TOPIC events (n bigint)");
-    // Without a key, so that what comes twice is there twice.
+    // The table has no key, so an event that is processed twice leaves a duplicate row.
     run(
         &mut client,
         "CREATE TABLE done (n bigint) PARTITION BY HASH (n) WITH (fragments = 3, sites = 'main, pg, maria')",
@@ -280,21 +282,21 @@ fn each_event_counts_once_over_crashes_of_everything() {
             if round % 3 == 0 {
                 mariadb.crash();
             } else {
-                let process = server.process_id().expect("it is running").to_string();
+                let process = server.process_id().expect("server should be running").to_string();
                 let killed = std::process::Command::new("kill").args(["-KILL", &process]).status();
                 assert!(killed.is_ok_and(|status| status.success()));
             }
             stop.store(true, Ordering::Relaxed);
             for producer in producers {
-                let (known, unknown) = producer.join().expect("a producer does not panic");
+                let (known, unknown) = producer.join().expect("producer thread should not panic");
                 sure.extend(known);
                 unsure.extend(unknown);
             }
         });
         if round % 3 == 0 {
-            mariadb.start_again().expect("it starts again");
+            mariadb.start_again().expect("MariaDB should restart");
         } else {
-            atoll.restart().expect("it starts again");
+            atoll.restart().expect("Atoll should restart");
         }
     }
     let mut client = connect(&atoll);
@@ -303,19 +305,19 @@ fn each_event_counts_once_over_crashes_of_everything() {
     let (done, distinct) = loop {
         let done: Vec<i64> = rows(&mut client, "SELECT n FROM done").iter().filter_map(|n| n.parse().ok()).collect();
         let distinct: BTreeSet<i64> = done.iter().copied().collect();
-        // The last commit may have yet to be applied at a server.
+        // An external database may not have applied the last commit yet.
         if sure.is_subset(&distinct) || began.elapsed() > Duration::from_secs(10) {
             break (done, distinct);
         }
         std::thread::sleep(Duration::from_millis(50));
     };
-    assert_eq!(done.len(), distinct.len(), "events counted twice");
+    assert_eq!(done.len(), distinct.len(), "events were processed twice");
     let lost: Vec<_> = sure.difference(&distinct).take(10).collect();
-    assert!(lost.is_empty(), "lost: {lost:?}");
+    assert!(lost.is_empty(), "lost events: {lost:?}");
     let invented: Vec<_> = distinct.iter().filter(|n| !sure.contains(n) && !unsure.contains(n)).take(10).collect();
-    assert!(invented.is_empty(), "from nowhere: {invented:?}");
-    println!("{round} crashes, {} events, all there after {:?}", done.len(), began.elapsed());
-    assert!(sure.len() > 100, "hardly any load: {} events", sure.len());
+    assert!(invented.is_empty(), "events that were never sent: {invented:?}");
+    println!("{round} crashes, {} events, all processed after {:?}", done.len(), began.elapsed());
+    assert!(sure.len() > 100, "too few events were acknowledged: {}", sure.len());
 }
 
 #[test]
@@ -335,7 +337,7 @@ fn a_refresh_reads_the_fragments_that_have_changed() {
         ("DELETE FROM t WHERE id = 5000", 1.0),
         ("TRUNCATE t", 8.0),
         ("INSERT INTO t VALUES (3, NULL, NULL)", 1.0),
-        // What a transaction has written itself is in no version.
+        // A transaction's own uncommitted writes are not reflected in any fragment version.
         ("BEGIN; INSERT INTO t VALUES (4, 1, 1)", 0.0),
         ("ROLLBACK", 0.0),
     ] {

@@ -1,6 +1,7 @@
-//! Cross-origin requests to endpoints and blobs.
+//! Tests for cross-origin requests to endpoints and blobs.
 //!
-//! Invariant: only a listed origin gets CORS headers, and it never reaches SQL or the administrative routes.
+//! Invariant: only a listed origin gets CORS headers, and even a listed origin cannot access SQL or the administrative
+//! routes.
 
 use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::cluster::Cluster;
@@ -24,7 +25,7 @@ impl Page {
         let origin = format!("Origin: {}", self.origin);
         let mut head = head.to_vec();
         head.push(&origin);
-        request(self.server, &head, body.as_bytes()).expect("the server responds")
+        request(self.server, &head, body.as_bytes()).expect("server should respond")
     }
 
     fn preflight(&self, path: &str) -> Answer {
@@ -92,8 +93,8 @@ fn a_listed_origin_uses_endpoints_but_not_sql() {
         assert_readable(&app.send(&[line], ""), status);
     }
     assert_readable(&app.send(&["GET /data/summary"], ""), 200);
-    // A cache must not give this response to a page of another origin.
-    let plain = request(server, &["GET /data/summary"], b"").expect("the server responds");
+    // A cache must not serve this response to a page from another origin.
+    let plain = request(server, &["GET /data/summary"], b"").expect("server should respond");
     assert_lists(&plain, "vary", "origin");
 
     // The guards against requests without a preflight still apply to other origins.
@@ -116,15 +117,15 @@ fn a_listed_origin_uses_endpoints_but_not_sql() {
     assert_readable(&app.send(&["POST /things/2"], ""), 401);
     let issued = app.send(&["POST /tokens", "Authorization: Basic YXRvbGw6c2VjcmV0"], "");
     assert_readable(&issued, 200);
-    let bearer = format!("Authorization: Bearer {}", issued.field("token").expect("a token"));
+    let bearer = format!("Authorization: Bearer {}", issued.field("token").expect("response should contain a token"));
     assert_readable(&app.send(&["POST /things/2", bearer.as_str()], ""), 204);
 }
 
 #[test]
 fn an_invalid_origin_is_a_configuration_error() {
     let config = |origins: &str| {
-        let mut command = atoll_command().expect("it is built");
-        command.args(["config", "--cors-origins", origins]).output().expect("it runs")
+        let mut command = atoll_command().expect("atoll binary should be built");
+        command.args(["config", "--cors-origins", origins]).output().expect("command should run")
     };
     let output = config("https://app.example.com/login");
     let error = String::from_utf8_lossy(&output.stderr);

@@ -1,6 +1,8 @@
-//! A server that is killed under load, again and again: what was acknowledged is there, what was not is there wholly or not at all.
+//! Crash tests that repeatedly kill a server under load.
 //!
-//! `ATOLL_CRASH_SECONDS` bounds the time, `ATOLL_CRASH_SEED` repeats the clients' choices (not the moments of the kills).
+//! Acknowledged transactions must survive, and all others must be applied either completely or not at all.
+//! `ATOLL_CRASH_SECONDS` sets the duration. `ATOLL_CRASH_SEED` reproduces the clients' random choices, but not the
+//! timing of the kills.
 
 use atoll_e2e::bank::{Teller, audit, setup};
 use atoll_e2e::budget;
@@ -15,7 +17,7 @@ fn rounds(server: &mut dyn Crash, spread: bool, time: Duration, at_least: u32) {
     let seed = std::env::var("ATOLL_CRASH_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(Rng::fresh_seed);
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
-    let mut client = server.connect().expect("a new server answers");
+    let mut client = server.connect().expect("should connect");
     for sql in setup(spread, CLIENTS) {
         client.query(&sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     }
@@ -33,26 +35,29 @@ fn rounds(server: &mut dyn Crash, spread: bool, time: Duration, at_least: u32) {
             kill_while_shared(server_now);
             stop.store(true, Ordering::Relaxed);
             for worker in workers {
-                worker.join().expect("a client does not panic").unwrap_or_else(|e| panic!("round {round}: {e}"));
+                worker.join().expect("client thread should not panic").unwrap_or_else(|e| panic!("round {round}: {e}"));
             }
         });
         server.crash();
         let restarting = Instant::now();
-        server.start_again().unwrap_or_else(|e| panic!("round {round}: it does not start again: {e}"));
+        server.start_again().unwrap_or_else(|e| panic!("round {round}: could not restart the server: {e}"));
         slowest = slowest.max(restarting.elapsed());
-        let mut client = server.connect().expect("it has just answered");
+        let mut client = server.connect().expect("should connect after the restart");
         let wrong = audit(&mut client, &tellers).unwrap_or_else(|e| panic!("round {round}: {e}"));
         assert!(wrong.is_empty(), "after {round} crashes:\n{}", wrong.join("\n"));
     }
     let acknowledged: usize = tellers.iter().map(Teller::acknowledged).sum();
     let refused: u64 = tellers.iter().map(|t| t.refused).sum();
-    println!("{round} crashes, {acknowledged} transfers acknowledged, {refused} refused; slowest restart {slowest:?}");
-    assert!(acknowledged > 20 * round as usize, "hardly any load: {acknowledged} transfers in {round} rounds");
+    println!("{round} crashes, {acknowledged} transfers acknowledged, {refused} rejected; slowest restart {slowest:?}");
+    assert!(
+        acknowledged > 20 * round as usize,
+        "too few transfers were acknowledged: {acknowledged} in {round} rounds"
+    );
 }
 
-/// Kills the process while clients are talking to it.
+/// Kills the server process through a shared reference, so that clients can still be using it.
 fn kill_while_shared(server: &dyn Server) {
-    let process = server.process_id().expect("it is running");
+    let process = server.process_id().expect("server should be running");
     let signal = server.crash_signal();
     let status = std::process::Command::new("kill").args([signal, &process.to_string()]).status();
     assert!(status.is_ok_and(|s| s.success()), "kill {signal} {process}");
@@ -60,7 +65,7 @@ fn kill_while_shared(server: &dyn Server) {
 
 #[test]
 fn postgres_loses_nothing() {
-    // Validates the test itself; a few rounds are enough.
+    // This run validates the test itself, so a few rounds are enough.
     rounds(&mut PostgreSql::start(), false, Duration::from_secs(2), 2);
 }
 
@@ -72,7 +77,7 @@ fn atoll_loses_nothing() {
 #[test]
 fn atoll_keeps_everything_over_a_graceful_restart() {
     let mut atoll = Atoll::start();
-    let mut client = atoll.connect().expect("a new server answers");
+    let mut client = atoll.connect().expect("should connect");
     for sql in setup(true, 1) {
         client.query(&sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     }
@@ -82,23 +87,25 @@ fn atoll_keeps_everything_over_a_graceful_restart() {
         let worker = scope.spawn(|| tellers[0].work(&atoll, &stop));
         std::thread::sleep(Duration::from_millis(500));
         stop.store(true, Ordering::Relaxed);
-        worker.join().expect("a client does not panic").expect("no refusal without concurrency");
+        worker.join().expect("client thread should not panic").expect("transfers should not fail without concurrency");
     });
-    client.query("CREATE VIEW rich AS SELECT id FROM accounts WHERE balance > 1000").expect("a view");
-    client.query("CREATE SEQUENCE numbers").expect("a sequence");
+    client
+        .query("CREATE VIEW rich AS SELECT id FROM accounts WHERE balance > 1000")
+        .expect("CREATE VIEW should succeed");
+    client.query("CREATE SEQUENCE numbers").expect("CREATE SEQUENCE should succeed");
     let before: i64 = next_number(&mut client);
-    let rich = client.query("SELECT id FROM rich ORDER BY id").expect("the view's rows");
+    let rich = client.query("SELECT id FROM rich ORDER BY id").expect("view should be readable");
     for _ in 0..2 {
-        atoll.terminate().expect("SIGTERM ends it");
-        atoll.restart().expect("it starts again");
-        let mut client = atoll.connect().expect("it has just answered");
-        assert_eq!(audit(&mut client, &tellers).expect("an audit"), Vec::<String>::new());
-        assert_eq!(client.query("SELECT id FROM rich ORDER BY id").expect("the view's rows"), rich);
-        assert!(next_number(&mut client) > before, "a sequence gave a number twice");
+        atoll.terminate().expect("server should stop on SIGTERM");
+        atoll.restart().expect("server should restart");
+        let mut client = atoll.connect().expect("should connect after the restart");
+        assert_eq!(audit(&mut client, &tellers).expect("audit should run"), Vec::<String>::new());
+        assert_eq!(client.query("SELECT id FROM rich ORDER BY id").expect("view should be readable"), rich);
+        assert!(next_number(&mut client) > before, "sequence returned the same value twice");
     }
 }
 
 fn next_number(client: &mut atoll_e2e::wire::Client) -> i64 {
-    let reply = client.query("SELECT nextval('numbers')").expect("a number");
-    reply.scalar().and_then(|t| t.parse().ok()).expect("a number")
+    let reply = client.query("SELECT nextval('numbers')").expect("nextval should succeed");
+    reply.scalar().and_then(|t| t.parse().ok()).expect("result should be a number")
 }

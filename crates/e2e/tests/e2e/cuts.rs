@@ -1,7 +1,8 @@
-//! The network between the nodes of a cluster is cut, in both directions or in one, and healed, while clients work at every node.
+//! Network partition tests. Links between nodes are cut in one or both directions and then healed, while clients work
+//! on every node.
 //!
-//! Each node is in a network namespace of its own, and so are its clients: they reach it all the time. Where this user may not make namespaces,
-//! nothing is tested here.
+//! Each node shares a network namespace with its clients, so they can always reach it. The tests are skipped if the
+//! current user cannot create namespaces.
 
 use atoll_e2e::bank::{TOTAL, Teller, open_at_nodes, settle};
 use atoll_e2e::cluster::{Cluster, Node, PATIENCE};
@@ -17,23 +18,23 @@ use std::time::{Duration, Instant};
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 const NODES: usize = 3;
-/// How long a cut lasts at least: longer than anybody may act who hears nothing of the others.
+/// The minimum duration of a partition. It exceeds the time for which an isolated node may keep acting.
 const CUT: Duration = Duration::from_secs(4);
-/// For how long writes may stand still at nodes that are a majority. About 2 s are meant.
+/// The longest allowed write stall on the majority side of a partition. Stalls of about 2 s are expected.
 const GAP: Duration = Duration::from_secs(10);
 
-/// A network, where this user may make one.
+/// Creates the test network, or returns `None` if the current user lacks the permission.
 fn network() -> io::Result<Option<Network>> {
     match Network::new() {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            println!("SKIPPED: this user may make no network namespaces ({error}); root may");
+            println!("SKIPPED: permission denied to create network namespaces ({error}); run as root");
             Ok(None)
         }
         made => made.map(Some),
     }
 }
 
-/// What the other test relies on.
+/// Checks the test network itself, on which the partition test relies.
 #[test]
 fn a_cut_is_one_way() -> TestResult {
     let Some(network) = network()? else { return Ok(()) };
@@ -64,29 +65,27 @@ fn nodes_may_be_cut_off() -> TestResult {
     client.query(&format!("INSERT INTO probe SELECT g, 0 FROM generate_series(1, {NODES}) g"))?;
     let mut tellers: Vec<Teller> = (0..NODES as i64).map(|n| Teller::new(n, 13)).collect();
 
-    // The coordinator and the next two; others coordinate each time.
+    // Returns the current coordinator and the two other nodes. The coordinator can change between scenarios.
     let roles = || cluster.coordinator().map(|first| [first, 1 + first % NODES, 1 + (first + 1) % NODES]);
     let both = |a, b| [(a, b), (b, a)];
 
     let [coordinator, b, c] = roles()?;
-    println!("\n{coordinator}, which coordinates, is cut off from both others");
+    println!("\ncoordinator {coordinator} is partitioned from both other nodes");
     through(&cluster, &mut tellers, &[both(coordinator, b), both(coordinator, c)].concat(), &[b, c])?;
 
     let [a, b, ordinary] = roles()?;
-    println!("\n{ordinary} is cut off from both others, {a} coordinates");
+    println!("\nnode {ordinary} is partitioned from both other nodes (coordinator: {a})");
     through(&cluster, &mut tellers, &[both(ordinary, a), both(ordinary, b)].concat(), &[a, b])?;
 
-    // The third one reaches both, and passes on what they have to say to each other: all go on.
+    // The third node can reach both and relays their messages, so all nodes keep working.
     let everybody = [1, 2, 3];
     let [a, b, c] = roles()?;
-    println!("\n{b} and {c} are cut off from each other, {a} coordinates");
+    println!("\nnodes {b} and {c} are partitioned from each other (coordinator: {a})");
     through(&cluster, &mut tellers, &both(b, c), &everybody)?;
 
-    // Whatever these two have begun by the third one is not lost with it for long.
+    // Requests that two nodes started through a relay must recover quickly when the relay is partitioned.
     let [coordinator, between, other] = roles()?;
-    println!(
-        "\n{between}, which has passed on what {coordinator}, which coordinates, and {other} had to say to each other, is cut off"
-    );
+    println!("\nnode {between}, which relayed between coordinator {coordinator} and node {other}, is partitioned");
     both(coordinator, other).iter().try_for_each(|(from, to)| cluster.network().cut(*from, *to))?;
     std::thread::sleep(CUT);
     both(coordinator, other).iter().try_for_each(|(from, to)| cluster.network().heal(*from, *to))?;
@@ -94,28 +93,29 @@ fn nodes_may_be_cut_off() -> TestResult {
     through(&cluster, &mut tellers, &ways, &[coordinator, other])?;
 
     let [coordinator, other, _] = roles()?;
-    println!("\n{coordinator}, which coordinates, and {other} are cut off from each other");
+    println!("\ncoordinator {coordinator} and node {other} are partitioned from each other");
     through(&cluster, &mut tellers, &both(coordinator, other), &everybody)?;
 
     let [coordinator, deaf, _] = roles()?;
-    println!("\n{deaf} does not hear {coordinator}, which coordinates and hears it");
+    println!("\nmessages from coordinator {coordinator} to node {deaf} are dropped");
     through(&cluster, &mut tellers, &[(coordinator, deaf)], &everybody)?;
 
     let [coordinator, mute, _] = roles()?;
-    println!("\n{coordinator}, which coordinates, does not hear {mute}, which hears it");
+    println!("\nmessages to coordinator {coordinator} from node {mute} are dropped");
     through(&cluster, &mut tellers, &[(mute, coordinator)], &everybody)?;
 
     let [a, b, c] = roles()?;
-    println!("\nall are cut off from each other, {a} has coordinated");
+    println!("\nall nodes are partitioned from each other (last coordinator: {a})");
     through(&cluster, &mut tellers, &[both(a, b), both(b, c), both(c, a)].concat(), &[])?;
 
     let acknowledged: Vec<usize> = tellers.iter().map(Teller::acknowledged).collect();
-    println!("\ntransfers acknowledged at each node: {acknowledged:?}");
-    assert!(acknowledged.iter().all(|n| *n > 20), "hardly any load");
+    println!("\ntransfers acknowledged on each node: {acknowledged:?}");
+    assert!(acknowledged.iter().all(|n| *n > 20), "too few transfers were acknowledged");
     Ok(())
 }
 
-/// Everybody works; some ways are cut and healed again. The nodes of a majority write again meanwhile, and all of them afterwards.
+/// Runs the workload while the given directed links are cut and then healed. The nodes in `majority` must resume
+/// writing during the partition, and all nodes must resume afterwards.
 fn through(cluster: &Cluster, tellers: &mut [Teller], ways: &[(usize, usize)], majority: &[usize]) -> TestResult {
     let stop = AtomicBool::new(false);
     let probes: Vec<Probe> = (1..=NODES).map(Probe::new).collect();
@@ -130,17 +130,17 @@ fn through(cluster: &Cluster, tellers: &mut [Teller], ways: &[(usize, usize)], m
         let readers: Vec<_> = (1..=NODES).map(|id| scope.spawn(move || read(cluster, id, probes, stop))).collect();
         let course = cut_and_heal(cluster, ways, majority, probes);
         stop.store(true, Ordering::Relaxed);
-        // What clients have met may hide it.
+        // Print the error now, because a client error below would hide it.
         if let Err(problem) = &course {
             println!("{problem}");
         }
         for worker in workers {
-            worker.join().expect("a client does not panic")?;
+            worker.join().expect("client thread should not panic")?;
         }
-        writers.into_iter().for_each(|writer| writer.join().expect("a writer does not panic"));
+        writers.into_iter().for_each(|writer| writer.join().expect("writer thread should not panic"));
         let reads: Result<Vec<usize>, String> =
-            readers.into_iter().map(|reader| reader.join().expect("a reader does not panic")).collect();
-        println!("reads at each node, all of them right: {:?}", reads?);
+            readers.into_iter().map(|reader| reader.join().expect("reader thread should not panic")).collect();
+        println!("correct reads on each node: {:?}", reads?);
         course
     });
     if gone_through.is_err() {
@@ -150,7 +150,7 @@ fn through(cluster: &Cluster, tellers: &mut [Teller], ways: &[(usize, usize)], m
     Ok(settle(cluster, tellers)?)
 }
 
-/// Transfers money at one node, whatever that says.
+/// Runs transfers on one node until stopped, reconnecting after each failure.
 fn work(teller: &mut Teller, node: &Node, stop: &AtomicBool) -> Result<(), Error> {
     while !stop.load(Ordering::Relaxed) {
         teller.work(node, stop)?;
@@ -159,7 +159,7 @@ fn work(teller: &mut Teller, node: &Node, stop: &AtomicBool) -> Result<(), Error
     Ok(())
 }
 
-/// What happens to the network, and how long writes stand still for it.
+/// Cuts and heals the links, and checks how long writes stall on each node.
 fn cut_and_heal(cluster: &Cluster, ways: &[(usize, usize)], majority: &[usize], probes: &[Probe]) -> TestResult {
     let (network, everybody): (_, Vec<usize>) = (cluster.network(), (1..=NODES).collect());
     all_write(probes, &everybody, PATIENCE)?;
@@ -170,7 +170,7 @@ fn cut_and_heal(cluster: &Cluster, ways: &[(usize, usize)], majority: &[usize], 
     let healed = Instant::now();
     ways.iter().try_for_each(|(from, to)| network.heal(*from, *to))?;
     let back = all_write(probes, &everybody, PATIENCE);
-    // Whoever comes back may yet disturb the others.
+    // A rejoining node may still disrupt the others, so keep measuring.
     std::thread::sleep(Duration::from_secs(1));
     let end = Instant::now();
     for probe in probes {
@@ -178,22 +178,23 @@ fn cut_and_heal(cluster: &Cluster, ways: &[(usize, usize)], majority: &[usize], 
         let (_, afterwards) = probe.between(healed, end);
         let (node, lasted) = (probe.node, healed - cut);
         println!(
-            "node {node}: {meanwhile} writes in the {lasted:.1?} of the cut, {still:.1?} without one, {afterwards:.1?} after it"
+            "node {node}: {meanwhile} writes in {lasted:.1?} of partition; longest stall {still:.1?} during it, \
+{afterwards:.1?} after it"
         );
         if majority.contains(&node) && still > GAP {
-            return Err(format!("node {node} has written nothing for {still:?}").into());
+            return Err(format!("writes on node {node} stalled for {still:?}").into());
         }
     }
     gone_on.and(back)
 }
 
-/// Waits until each of these nodes has written once more.
+/// Waits until each of `nodes` has completed another write.
 fn all_write(probes: &[Probe], nodes: &[usize], patience: Duration) -> TestResult {
     let began = Instant::now();
     for probe in probes.iter().filter(|probe| nodes.contains(&probe.node)) {
         while probe.between(began, Instant::now()).0 == 0 {
             if began.elapsed() > patience {
-                return Err(format!("node {} writes nothing for {patience:?}", probe.node).into());
+                return Err(format!("node {} completed no write within {patience:?}", probe.node).into());
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -201,12 +202,12 @@ fn all_write(probes: &[Probe], nodes: &[usize], patience: Duration) -> TestResul
     Ok(())
 }
 
-/// A row that is counted up at one node, and read at all.
+/// A counter row that is incremented through one node and read through all nodes.
 struct Probe {
     node: usize,
-    /// What the row held when that was last acknowledged. Nobody may read less afterwards.
+    /// The last acknowledged value. No later read may return less.
     floor: AtomicI64,
-    /// When that was, each time.
+    /// The time of each acknowledged write.
     written: Mutex<Vec<Instant>>,
 }
 
@@ -219,29 +220,29 @@ impl Probe {
         let (mut client, sql) = (None, format!("UPDATE probe SET n = n + 1 WHERE id = {} RETURNING n", self.node));
         while !stop.load(Ordering::Relaxed) {
             let Some(reply) = ask(&mut client, cluster.node(self.node), &sql) else { continue };
-            let n = reply.scalar().and_then(|n| n.parse().ok()).expect("one row has one number");
+            let n = reply.scalar().and_then(|n| n.parse().ok()).expect("UPDATE should return one number");
             self.floor.fetch_max(n, Ordering::SeqCst);
-            self.written.lock().expect("nobody panics with it").push(Instant::now());
+            self.written.lock().expect("mutex should not be poisoned").push(Instant::now());
         }
     }
 
-    /// How often it was written in a time, and the longest part of that time without.
+    /// Returns the number of writes between `from` and `to`, and the longest interval without a write.
     fn between(&self, from: Instant, to: Instant) -> (usize, Duration) {
-        let written = self.written.lock().expect("nobody panics with it");
+        let written = self.written.lock().expect("mutex should not be poisoned");
         let then: Vec<Instant> = written.iter().copied().filter(|at| (from..to).contains(at)).collect();
         let ends = std::iter::once(from).chain(then.iter().copied()).zip(then.iter().copied().chain([to]));
         (then.len(), ends.map(|(a, b)| b - a).max().unwrap_or_default())
     }
 }
 
-/// Reads at one node, again and again: the sum of all accounts, which never changes, and the probes, which hold at least what was acknowledged
-/// before. How often that was seen.
+/// Reads repeatedly through one node. Checks that the sum of all accounts is constant and that each probe is at least
+/// its last acknowledged value. Returns the number of successful reads.
 fn read(cluster: &Cluster, id: usize, probes: &[Probe], stop: &AtomicBool) -> Result<usize, String> {
     let (mut seen, mut client) = (0, None);
     while !stop.load(Ordering::Relaxed) {
         if let Some(sum) = ask(&mut client, cluster.node(id), "SELECT sum(balance) FROM accounts") {
             if sum.scalar() != Some(&TOTAL.to_string()) {
-                return Err(format!("node {id} has read a sum of {:?}, not {TOTAL}", sum.rows));
+                return Err(format!("node {id} read a sum of {:?} instead of {TOTAL}", sum.rows));
             }
             seen += 1;
         }
@@ -250,7 +251,7 @@ fn read(cluster: &Cluster, id: usize, probes: &[Probe], stop: &AtomicBool) -> Re
             let now = reply.rows.iter().map(|row| row[0].as_deref().and_then(|n| n.parse().ok()).unwrap_or(-1));
             if now.clone().count() != NODES || now.zip(&floors).any(|(now, floor)| now < *floor) {
                 let rows = reply.rows;
-                return Err(format!("node {id} has read {rows:?} of the probes when {floors:?} were acknowledged"));
+                return Err(format!("node {id} read stale probe values {rows:?} after {floors:?} were acknowledged"));
             }
             seen += 1;
         }
@@ -258,7 +259,7 @@ fn read(cluster: &Cluster, id: usize, probes: &[Probe], stop: &AtomicBool) -> Re
     Ok(seen)
 }
 
-/// Asks a node with the client that there is, or a new one; `None` when that fails in any way.
+/// Runs `sql` on the existing connection, or on a new one if there is none. Returns `None` on any error.
 fn ask(client: &mut Option<Client>, node: &Node, sql: &str) -> Option<Reply> {
     let now = client.take().map_or_else(|| node.connect(), Ok);
     let answer = now.and_then(|mut now| {

@@ -1,13 +1,13 @@
-//! Who may read the data directory: its owner alone, as passwords' verifiers and everybody's rows lie there.
+//! Tests that only the owner can read the data directory, which contains password verifiers and all users' rows.
 
 use atoll_e2e::server::{Atoll, Server};
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// A directory with all that is in it, and the permissions of each.
+/// Returns the permission bits of `path` and of everything under it.
 fn permissions(path: &Path) -> Vec<(PathBuf, u32)> {
-    // What is deleted meanwhile needs none.
+    // Skip files that are deleted during the scan.
     let Ok(metadata) = fs::symlink_metadata(path) else { return vec![] };
     let mut found = vec![(path.to_owned(), metadata.permissions().mode() & 0o777)];
     if metadata.is_dir() {
@@ -16,21 +16,21 @@ fn permissions(path: &Path) -> Vec<(PathBuf, u32)> {
     found
 }
 
-/// Whether a process that says nothing about it makes files for everybody here.
+/// Returns true if the current umask makes new files world-readable. Otherwise the test would pass trivially.
 fn is_tested() -> bool {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     let usual = directory.path().join("usual");
-    fs::create_dir(&usual).expect("a directory");
+    fs::create_dir(&usual).expect("should create a directory");
     let readable = permissions(&usual).iter().any(|(_, mode)| mode & 0o005 == 0o005);
     if !readable {
-        println!("not tested: the umask keeps others out already");
+        println!("not tested: the umask already denies access to other users");
     }
     readable
 }
 
-/// The warnings of the server about its data directory.
+/// Returns the server's log warnings that mention its data directory.
 fn warnings(atoll: &Atoll) -> Vec<String> {
-    let log = fs::read_to_string(atoll.log()).expect("its log");
+    let log = fs::read_to_string(atoll.log()).expect("should read the log");
     let data = atoll.data().display().to_string();
     log.lines().filter(|line| line.contains("WARN") && line.contains(&data)).map(str::to_owned).collect()
 }
@@ -41,7 +41,7 @@ fn only_the_owner_can_read_what_the_server_writes() {
         return;
     }
     let mut atoll = Atoll::start();
-    // Enough rows to be written to tables at once.
+    // Insert enough rows for the load to be written directly to SSTables.
     let statements = [
         "CREATE ROLE somebody LOGIN PASSWORD 'secret'",
         "CREATE TABLE many (id int PRIMARY KEY, t text)",
@@ -49,9 +49,9 @@ fn only_the_owner_can_read_what_the_server_writes() {
     ];
     for again in [false, true] {
         if again {
-            atoll.terminate().and_then(|()| atoll.restart()).expect("it starts again");
+            atoll.terminate().and_then(|()| atoll.restart()).expect("server should restart");
         } else {
-            let mut client = atoll.connect().expect("a connection");
+            let mut client = atoll.connect().expect("should connect");
             statements.iter().for_each(|sql| drop(client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"))));
         }
         let all = permissions(&atoll.data());
@@ -59,18 +59,24 @@ fn only_the_owner_can_read_what_the_server_writes() {
         let wanted = |path: &Path| if path.is_dir() { 0o700 } else { 0o600 };
         let others: Vec<_> = all.iter().filter(|(path, mode)| *mode != wanted(path)).collect();
         let shown: Vec<_> = others.iter().map(|(path, mode)| format!("{mode:o} {}", path.display())).collect();
-        assert!(others.is_empty(), "{} of {} can be read by others:\n{}", others.len(), all.len(), shown.join("\n"));
-        assert_eq!(warnings(&atoll), [""; 0], "there is nothing to warn of");
+        assert!(
+            others.is_empty(),
+            "{} of {} files are readable by other users:\n{}",
+            others.len(),
+            all.len(),
+            shown.join("\n")
+        );
+        assert_eq!(warnings(&atoll), [""; 0], "expected no warnings");
     }
 }
 
 #[test]
 fn a_data_directory_that_others_can_read_is_warned_of() {
     let mut atoll = Atoll::start();
-    atoll.terminate().expect("SIGTERM ends it");
-    fs::set_permissions(atoll.data(), fs::Permissions::from_mode(0o755)).expect("it is ours");
+    atoll.terminate().expect("server should stop on SIGTERM");
+    fs::set_permissions(atoll.data(), fs::Permissions::from_mode(0o755)).expect("should change the permissions");
     let before = warnings(&atoll).len();
-    atoll.restart().expect("it starts all the same");
+    atoll.restart().expect("server should still start");
     assert!(warnings(&atoll).len() > before, "no warning names the directory:\n{}", atoll.log_tail());
-    assert!(atoll.connect().and_then(|mut c| c.query("SELECT 1")).is_ok(), "it works");
+    assert!(atoll.connect().and_then(|mut c| c.query("SELECT 1")).is_ok(), "server should accept queries");
 }

@@ -1,4 +1,5 @@
-//! `atoll demo --nodes 3`, as a newcomer uses it: what it says at its end holds, and it stops without a word of trouble.
+//! Tests for `atoll demo --nodes 3`: the claims in its final message hold, and it shuts down without warnings or
+//! errors.
 
 use atoll_e2e::repository;
 use atoll_e2e::server::atoll_command;
@@ -16,14 +17,14 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 const NODES: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A process of the demo's cluster, as the demo names it.
+/// A node of the demo cluster, parsed from the demo's output.
 #[derive(Debug)]
 struct Node {
     process: u32,
     sql: SocketAddr,
 }
 
-/// The demo and its nodes, in a process group of their own, as a shell starts them.
+/// The demo and its nodes. They run in their own process group, as they would under a shell.
 struct Demo {
     process: Child,
     nodes: Vec<Node>,
@@ -31,7 +32,7 @@ struct Demo {
 }
 
 impl Demo {
-    /// Starts it, and waits until it has shown everything.
+    /// Starts the demo and waits until it has printed its final message.
     fn start() -> Result<Demo, Box<dyn std::error::Error>> {
         let directory = tempfile::Builder::new().prefix("atoll-demo-").tempdir()?;
         let output = File::create(directory.path().join("output"))?;
@@ -52,7 +53,7 @@ impl Demo {
         Ok(demo)
     }
 
-    /// What it and its nodes have written.
+    /// Returns the output of the demo and its nodes so far.
     fn said(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.directory.path().join("output")).unwrap_or_default()).into_owned()
     }
@@ -62,7 +63,9 @@ impl Demo {
         loop {
             match self.process.try_wait()? {
                 Some(status) => return Ok(status),
-                None if began.elapsed() > PATIENCE => return Err(format!("it goes on:\n{}", self.said()).into()),
+                None if began.elapsed() > PATIENCE => {
+                    return Err(format!("the demo did not exit:\n{}", self.said()).into());
+                }
                 None => std::thread::sleep(Duration::from_millis(20)),
             }
         }
@@ -71,25 +74,25 @@ impl Demo {
 
 impl Drop for Demo {
     fn drop(&mut self) {
-        // Fails only if all of them have ended.
+        // This fails only if all processes have already exited.
         let _ = signal("-KILL", &format!("-{}", self.process.id()));
         let _ = self.process.wait();
     }
 }
 
-/// Sends a signal to a process, or to a group, whose number has a minus in front.
+/// Sends a signal to a process, or to a process group if the ID has a leading minus sign.
 fn signal(signal: &str, whom: &str) -> io::Result<ExitStatus> {
     Command::new("kill").args([signal, "--", whom]).stderr(Stdio::null()).status()
 }
 
-/// `  node 2, process 4711: psql -h 127.0.0.1 -p 5002 -U atoll atoll`
+/// Parses a line such as `node 2, process 4711: psql -h 127.0.0.1 -p 5002 -U atoll atoll`.
 fn named(line: &str) -> Option<Node> {
     let (process, rest) = line.trim().strip_prefix("node ")?.split_once(", process ")?.1.split_once(": psql -h ")?;
     let (host, port) = rest.split_once(" -U ")?.0.split_once(" -p ")?;
     Some(Node { process: process.parse().ok()?, sql: format!("{host}:{port}").parse().ok()? })
 }
 
-/// The rows of every query that the demo shows.
+/// Runs each of the demo's queries on `node` and returns their rows.
 fn ask(node: &Node) -> Result<Vec<Vec<Row>>, Error> {
     let queries = std::fs::read_to_string(repository().join("examples/news/queries.sql"))?;
     let mut client = Client::connect(node.sql, "atoll", "atoll")?;
@@ -97,7 +100,7 @@ fn ask(node: &Node) -> Result<Vec<Vec<Row>>, Error> {
     queries.map(|query| client.query(query).map(|reply| reply.rows)).collect()
 }
 
-/// The same when a node has just died: what is under way while another takes its place may fail, and is asked again.
+/// Like `ask`, but retries the transient errors that occur during failover.
 fn ask_again(node: &Node) -> Result<Vec<Vec<Row>>, Error> {
     let began = Instant::now();
     loop {
@@ -112,14 +115,14 @@ fn ask_again(node: &Node) -> Result<Vec<Vec<Row>>, Error> {
 fn any_node_of_the_demo_may_die() -> TestResult {
     for victim in 0..NODES {
         let demo = Demo::start()?;
-        assert!(demo.said().contains("also after one of them has died"), "{}", demo.said());
+        assert!(demo.said().contains("even after one of them has failed"), "{}", demo.said());
         let before = ask(&demo.nodes[victim])?;
         assert!(before.len() == 8 && before.iter().all(|rows| !rows.is_empty()), "{before:?}");
         signal("-KILL", &demo.nodes[victim].process.to_string())?;
         for (at, node) in demo.nodes.iter().enumerate().filter(|(at, _)| *at != victim) {
             let after = ask_again(node).map_err(|e| format!("node {} without node {}: {e}", at + 1, victim + 1))?;
             assert_eq!(after, before, "node {} without node {}", at + 1, victim + 1);
-            // Writes go on as well.
+            // Writes keep working too.
             Client::connect(node.sql, "atoll", "atoll")?.query("UPDATE users SET grade = 'x'")?;
         }
     }
@@ -150,14 +153,14 @@ fn replicas_of_new_tables_are_on_different_nodes() -> TestResult {
 
 #[test]
 fn an_orderly_stop_is_no_trouble() -> TestResult {
-    // Ctrl-C goes to all processes; a service manager tells the demo alone; somebody stops a node first.
+    // Three cases: Ctrl-C signals all processes, a service manager signals only the demo, or one node is stopped first.
     for (name, is_typed, first) in [("Ctrl-C", true, None), ("SIGTERM", false, None), ("a node first", false, Some(1))]
     {
         let mut demo = Demo::start()?;
         let before = demo.said().len();
         if let Some(node) = first {
             signal("-TERM", &demo.nodes[node].process.to_string())?;
-            // Those that are left notice it.
+            // Query the remaining nodes so that they notice the stopped node.
             let left: Vec<&Node> =
                 demo.nodes.iter().enumerate().filter(|(at, _)| *at != node).map(|(_, n)| n).collect();
             for node in &left {

@@ -1,7 +1,7 @@
-//! The shipped deployments work: `deploy/compose.yaml`, `deploy/kubernetes.yaml` and `docs/deployment.md`.
+//! Tests for the shipped deployments: `deploy/compose.yaml`, `deploy/kubernetes.yaml` and `docs/deployment.md`.
 //!
-//! The scripts in `tests/deployment` run their commands as processes in Linux namespaces, without a container engine.
-//! If this user may not create namespaces, a script prints `SKIPPED` and succeeds.
+//! The scripts in `tests/deployment` run the deployments' commands as processes in Linux namespaces, without a
+//! container engine. If the current user cannot create namespaces, a script prints `SKIPPED` and succeeds.
 
 use crate::clients::environment;
 use atoll_e2e::repository;
@@ -18,7 +18,9 @@ fn run(script: &str) -> io::Result<()> {
         .arg(atoll.get_program())
         .arg(directory.path())
         .output()
-        .map_err(|error| io::Error::other(format!("{}: {error}; scripts/test installs it", python.display())))?;
+        .map_err(|error| {
+            io::Error::other(format!("could not run {}: {error}; run scripts/test to install it", python.display()))
+        })?;
     println!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{script}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
     Ok(())

@@ -1,7 +1,8 @@
-//! Random programs on PostgreSQL and on Atoll: the same ones each time, so that a change fails for what it does.
+//! Differential tests that run random SQL programs on PostgreSQL and on Atoll.
 //!
-//! To look for more: `ATOLL_DIFF_SECONDS`, and `ATOLL_DIFF_SITES_SECONDS` for each kind of servers as sites, run others for so long.
-//! `ATOLL_DIFF_SEED=N` runs the program of one seed.
+//! The seeds are fixed by default, so a failure is caused by a code change and not by chance. To run random seeds for a
+//! given time, set `ATOLL_DIFF_SECONDS`, or `ATOLL_DIFF_SITES_SECONDS` for the tests with external databases.
+//! `ATOLL_DIFF_SEED=N` runs the program for one seed.
 
 use atoll_e2e::budget;
 use atoll_e2e::diff::{Dialect, Pair, Program, Tally};
@@ -10,15 +11,15 @@ use atoll_e2e::rng::Rng;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use std::time::{Duration, Instant};
 
-/// Programs of one kind.
+/// A family of generated programs.
 struct Programs {
-    /// That of a seed.
+    /// Generates the program for a seed.
     of: fn(u64) -> Program,
-    /// One in so many statements may be refused as not supported.
+    /// At most one in this many statements may be rejected as unsupported.
     refused: usize,
-    /// Those that are run each time: from this seed on, so many.
+    /// The first seed and the number of programs in a default run.
     fixed: (u64, usize),
-    /// How many with `ATOLL_TEST_THOROUGH`.
+    /// The number of programs when `ATOLL_TEST_THOROUGH` is set.
     thorough: usize,
 }
 
@@ -28,7 +29,7 @@ const OF_REPETITIONS: Programs = Programs { of: Program::of_repetitions, refused
 
 const OF_NAMES: Programs = Programs { of: Program::of_names, refused: 30, fixed: (14, 5), thorough: 5 };
 
-/// What has other programs run than those that are run each time.
+/// Environment variables that switch from fixed to random seeds.
 const TIMES: [&str; 3] = ["ATOLL_DIFF_SECONDS", "ATOLL_DIFF_SITES_SECONDS", "ATOLL_DIFF_SELF_SECONDS"];
 
 fn compare(pair: Pair, programs: &Programs, test: &str, time: Duration) -> Tally {
@@ -63,12 +64,14 @@ fn compare(pair: Pair, programs: &Programs, test: &str, time: Duration) -> Tally
 
 #[test]
 fn postgres_equals_itself() {
-    // Shows that the programs' answers are determined; on the way, that not all of them fail.
+    // Confirms that the programs' results are deterministic and that most of their statements succeed.
     let (a, b) = (PostgreSql::start(), PostgreSql::start());
-    // The other one plans otherwise, so that rows come in another order.
-    let mut client = b.connect().expect("a new server answers");
+    // Make the second server choose different plans, so that it returns rows in a different order.
+    let mut client = b.connect().expect("should connect");
     for setting in ["hashjoin", "hashagg", "indexscan", "bitmapscan"] {
-        client.query(&format!("ALTER DATABASE postgres SET enable_{setting} = off")).expect("a setting");
+        client
+            .query(&format!("ALTER DATABASE postgres SET enable_{setting} = off"))
+            .expect("ALTER DATABASE should succeed");
     }
     let pair = Pair { original: &a, tested: &b, dialect: Dialect::PostgreSql };
     for programs in [OF_EVERYTHING, OF_NAMES] {
@@ -77,20 +80,24 @@ fn postgres_equals_itself() {
     }
 }
 
-/// Atoll over three sites, each as the end of its CREATE SITE, beside PostgreSQL.
+/// Compares PostgreSQL with an Atoll server that has three sites. Each element of `sites` is the part of a CREATE SITE
+/// statement after the name.
 fn over(sites: [String; 3], programs: &Programs, test: &str, time: Duration) {
     over_sites_of(&Atoll::start(), sites, programs, test, time);
 }
 
 fn over_sites_of(atoll: &Atoll, sites: [String; 3], programs: &Programs, test: &str, time: Duration) {
     let postgres = PostgreSql::start();
-    let mut client = atoll.connect().expect("a new server answers");
+    let mut client = atoll.connect().expect("should connect");
     for (n, site) in (1..).zip(sites) {
-        client.query(&format!("CREATE SITE s{n} {site}")).expect("a site");
+        client.query(&format!("CREATE SITE s{n} {site}")).expect("CREATE SITE should succeed");
     }
     let pair = Pair { original: &postgres, tested: atoll, dialect: Dialect::Atoll };
     let tally = compare(pair, programs, test, time);
-    assert!(tally.unsupported * programs.refused < tally.same, "too much is refused as not supported: {tally:?}");
+    assert!(
+        tally.unsupported * programs.refused < tally.same,
+        "too many statements were rejected as unsupported: {tally:?}"
+    );
 }
 
 fn embedded() -> String {
@@ -103,15 +110,15 @@ fn database(server: &mut PostgreSql) -> String {
 }
 
 fn mariadb() -> MariaDb {
-    MariaDb::start(&[]).unwrap_or_else(|e| panic!("a private MariaDB: {e}"))
+    MariaDb::start(&[]).unwrap_or_else(|e| panic!("could not start MariaDB: {e}"))
 }
 
 fn mariadb_database(server: &mut MariaDb) -> String {
-    let url = server.fresh_database().unwrap_or_else(|e| panic!("a database: {e}"));
+    let url = server.fresh_database().unwrap_or_else(|e| panic!("could not create a database: {e}"));
     format!("ENGINE mysql OPTIONS (url '{url}')")
 }
 
-/// Time for each kind of servers as sites.
+/// Returns the time budget for each test with external databases.
 fn servers_time() -> Duration {
     budget("ATOLL_DIFF_SITES_SECONDS", 20)
 }
@@ -123,7 +130,7 @@ fn atoll_equals_postgres() {
 
 #[test]
 fn names_mean_the_same() {
-    over([(); 3].map(|()| embedded()), &OF_NAMES, "names_mean_the_same", budget("ATOLL_DIFF_SECONDS", 20));
+    over([(); 3].map(|()| embedded()), &OF_NAMES, "name_resolution_matches_postgres", budget("ATOLL_DIFF_SECONDS", 20));
 }
 
 #[test]
@@ -148,38 +155,39 @@ fn over_mariadb_servers() {
 fn over_an_engine_of_each_kind() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
     let sites = [database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
-    over(sites, &OF_EVERYTHING, "over_an_engine_of_each_kind", servers_time());
+    over(sites, &OF_EVERYTHING, "over_mixed_engines", servers_time());
 }
 
 #[test]
 fn names_mean_the_same_over_an_engine_of_each_kind() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
     let sites = [database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
-    over(sites, &OF_NAMES, "names_mean_the_same_over_an_engine_of_each_kind", servers_time());
+    over(sites, &OF_NAMES, "name_resolution_matches_over_mixed_engines", servers_time());
 }
 
-/// Of the questions to the cache, at least this part was answered from it.
+/// More than one in this many cache lookups must be a hit.
 const HITS: u64 = 5;
 
 fn answers_that_are_kept(sites: [String; 3], test: &str) {
     let atoll = Atoll::start().with_setting("SET atoll.cache_ttl = '10min'");
     over_sites_of(&atoll, sites, &OF_REPETITIONS, test, servers_time());
     let found = atoll.connect().and_then(|mut client| client.query("SELECT hits, misses FROM atoll.cache"));
-    let found = found.expect("the cache tells of itself");
-    let number = |at: usize| found.rows[0][at].as_deref().and_then(|n| n.parse::<u64>().ok()).expect("a number");
+    let found = found.expect("atoll.cache should be readable");
+    let number =
+        |at: usize| found.rows[0][at].as_deref().and_then(|n| n.parse::<u64>().ok()).expect("value should be a number");
     let (hits, misses) = (number(0), number(1));
     println!("{hits} hits, {misses} misses");
-    assert!(hits > (hits + misses) / HITS, "hardly any answer was given again: {hits} hits, {misses} misses");
+    assert!(hits > (hits + misses) / HITS, "cache hit rate is too low: {hits} hits, {misses} misses");
 }
 
 #[test]
 fn answers_that_are_kept_are_right() {
-    answers_that_are_kept([(); 3].map(|()| embedded()), "answers_that_are_kept_are_right");
+    answers_that_are_kept([(); 3].map(|()| embedded()), "cached_results_are_correct");
 }
 
 #[test]
 fn answers_that_are_kept_of_an_engine_of_each_kind_are_right() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
     let sites = [database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
-    answers_that_are_kept(sites, "answers_that_are_kept_of_an_engine_of_each_kind_are_right");
+    answers_that_are_kept(sites, "cached_results_are_correct_over_mixed_engines");
 }

@@ -1,8 +1,9 @@
-//! What the documents say the server does, the server does: their SQL is run, their answers compared, their refusals provoked.
+//! Runs the SQL examples in the documentation and checks their results and error codes.
 //!
-//! ```` ```sql ```` blocks run in order on a new server and must succeed; a ```` ```text ```` block right behind one holds the rows
-//! of its last statement, values separated by ` | `. A table's line `` | `statement` | SQLSTATE | `` must fail with that code.
-//! Examples that name an external service are marked ```` ```postgresql ```` and are not run.
+//! The ```` ```sql ```` blocks run in order on a new server and must succeed. A ```` ```text ```` block directly after
+//! one contains the rows of its last statement, with values separated by ` | `. The statement in a table row
+//! `` | `statement` | SQLSTATE | `` must fail with that code. Examples that refer to an external service are marked
+//! ```` ```postgresql ```` and are not run.
 
 use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::wire::Client;
@@ -14,7 +15,7 @@ enum Part {
     Refusal { statement: String, sqlstate: String },
 }
 
-/// The parts of a document that can be checked, each with its line.
+/// Returns the checkable parts of a document with their line numbers.
 fn parts(text: &str) -> Vec<(usize, Part)> {
     let mut parts = vec![];
     let mut lines = text.lines().enumerate();
@@ -44,7 +45,7 @@ fn parts(text: &str) -> Vec<(usize, Part)> {
     parts
 }
 
-/// Runs each statement of a block; the rows of the last.
+/// Runs each statement in a block and returns the rows of the last one.
 fn run(client: &mut Client, sql: &str) -> Result<Vec<String>, String> {
     let mut rows = vec![];
     let text: String = sql.lines().filter(|line| !line.starts_with("--")).flat_map(|line| [line, "\n"]).collect();
@@ -56,29 +57,31 @@ fn run(client: &mut Client, sql: &str) -> Result<Vec<String>, String> {
     Ok(rows)
 }
 
-/// Everything in a document that is not as it says.
+/// Checks the examples in a document and panics with a list of all mismatches. Returns the number of parts checked.
 fn check(name: &str) -> usize {
     let path = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
     let text = fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}"));
     let atoll = Atoll::start();
-    let mut client = atoll.connect().expect("a new server answers");
+    let mut client = atoll.connect().expect("should connect");
     let (mut wrong, mut rows) = (vec![], vec![]);
     let parts = parts(&text);
     for (line, part) in &parts {
         match part {
-            Part::Sql(sql) if sql.contains("://") => wrong.push(format!("{name}:{line}: names an external service")),
+            Part::Sql(sql) if sql.contains("://") => {
+                wrong.push(format!("{name}:{line}: example refers to an external service"))
+            }
             Part::Sql(sql) => match run(&mut client, sql) {
                 Ok(found) => rows = found,
                 Err(error) => wrong.push(format!("{name}:{line}: {error}")),
             },
             Part::Answer(expected) if *expected != rows => {
-                wrong.push(format!("{name}:{line}: the answer is\n{}", rows.join("\n")));
+                wrong.push(format!("{name}:{line}: the actual result is\n{}", rows.join("\n")));
             }
             Part::Answer(_) => {}
             Part::Refusal { statement, sqlstate } => match client.query(statement) {
                 Err(error) if error.sqlstate() == Some(sqlstate) => {}
-                Err(error) => wrong.push(format!("{name}:{line}: {statement}: not {sqlstate} but {error}")),
-                Ok(_) => wrong.push(format!("{name}:{line}: {statement}: not refused")),
+                Err(error) => wrong.push(format!("{name}:{line}: {statement}: expected {sqlstate}, got {error}")),
+                Ok(_) => wrong.push(format!("{name}:{line}: {statement}: expected an error")),
             },
         }
     }

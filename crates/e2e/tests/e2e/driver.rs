@@ -1,4 +1,5 @@
-//! `atoll-client` at a cluster of three, and `atoll.forwarding`, by which it is told that its map is old.
+//! Tests for `atoll-client` against a three-node cluster, and for `atoll.forwarding`, which tells the driver that its
+//! routing map is stale.
 
 use atoll_client::tokio_postgres::{Config, NoTls};
 use atoll_client::{Client, Error, Key, Options};
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// A client that reaches each node by a way that can break.
+/// Returns a client that connects to each node through a forwarder that can break the connection.
 async fn client_of(cluster: &Cluster) -> Outcome<(Client, Vec<Forwarder>)> {
     let ways = (1..=3).map(|id| Forwarder::to(cluster.node(id).address())).collect::<Result<Vec<_>, _>>()?;
     let configs = ways.iter().map(|way| format!("postgres://atoll@{}/atoll", way.address()).parse::<Config>());
@@ -41,7 +42,7 @@ fn a_node_says_that_it_is_not_the_owner() {
         ] {
             let of = |table: &str| sql.replace(" t", &format!(" {table}"));
             let (sqlstate, message) = refused(&mut client, &of(other));
-            assert!(sqlstate == "55R01" && message.contains(&format!("at node {}", 3 - node)), "{sql}: {message}");
+            assert!(sqlstate == "55R01" && message.contains(&format!("on node {}", 3 - node)), "{sql}: {message}");
             run(&mut client, &of(own));
             run(&mut client, &of("at_both"));
         }
@@ -50,7 +51,7 @@ fn a_node_says_that_it_is_not_the_owner() {
         assert_eq!(
             rows(&mut client, &format!("SELECT count(*) FROM {other}")),
             ["0"],
-            "what is refused is not written"
+            "the rejected row must not be written"
         );
     }
 }
@@ -62,7 +63,7 @@ async fn it_goes_where_rows_lie() -> Outcome {
     run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, v text) WITH (fragments = 6)");
     run(&mut admin, "CREATE TABLE copied (id int PRIMARY KEY) WITH (sites = 'node2, node3', replication = 'all')");
     let (mut client, ways) = client_of(&cluster).await?;
-    // Its futures can go to other threads.
+    // Spawning checks that the client's futures are `Send`.
     let mut client = tokio::spawn(async move {
         for id in 0..30 {
             assert_eq!(client.write(&key("t", id), "INSERT INTO t VALUES ($1, 'new')", &[&id]).await?.count, Some(1));
@@ -97,7 +98,7 @@ async fn it_goes_where_rows_lie() -> Outcome {
     let unknown = client.write(&seven, append, &[&"lost"]).await;
     assert!(matches!(unknown, Err(Error::Unknown(_))) && client.statistics().retries == 0, "{unknown:?}");
     owner.break_now();
-    assert_eq!(client.write(&seven, append, &[&"!"]).await?.count, Some(1), "another node passes it on");
+    assert_eq!(client.write(&seven, append, &[&"!"]).await?.count, Some(1), "another node should forward the write");
 
     let written = client.read(&seven, "DELETE FROM t", &[]).await;
     assert_eq!(written.as_ref().err().and_then(Error::sqlstate), Some("25006"), "{written:?}");
@@ -147,7 +148,7 @@ async fn increments_count_once_while_answers_are_lost_and_a_node_dies() -> Outco
         }
         client.write(&one, "UPDATE t SET n = n + 1, note = $1 WHERE id = 1", &[&note]).await?;
         ways.iter().for_each(Forwarder::spare);
-        assert!(count(&mut client).await? >= n, "a session reads its writes at each node");
+        assert!(count(&mut client).await? >= n, "a session should read its own writes on every node");
     }
     assert!(client.statistics().retries >= 6, "{:?}", client.statistics());
     becomes(&mut connect(&cluster), "SELECT n FROM t", &["60"]);

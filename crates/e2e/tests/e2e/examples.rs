@@ -1,5 +1,7 @@
-//! The examples over database servers, run by their own scripts: `examples/news` on PostgreSQL, `examples/middleware` on MariaDB. The
-//! scripts check what they show, so what is looked for here is that they come to their end, and show what they are for.
+//! Runs the examples that use external databases through their own scripts: `examples/news` on PostgreSQL and
+//! `examples/middleware` on MariaDB.
+//!
+//! The scripts check their own results. These tests only check that they finish and print the expected steps.
 
 use atoll_e2e::repository;
 use atoll_e2e::server::atoll_command;
@@ -8,20 +10,20 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-/// What a script may take; then it is ended, and ends its servers.
+/// The time limit for a script. After it, the script is terminated and stops its servers.
 const SECONDS: &str = "180";
 
-/// The exit code, and all that was written.
+/// Runs a command and returns its exit code and combined output.
 fn output(command: &mut Command) -> (Option<i32>, String) {
     let output = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     (output.status.code(), text)
 }
 
-/// Runs an example from a directory that is not its own.
+/// Runs an example's script from an unrelated working directory.
 fn run(example: &str, arguments: &[&str]) -> String {
-    let atoll = atoll_command().expect("the program is built");
-    let elsewhere = tempfile::tempdir().expect("a directory");
+    let atoll = atoll_command().expect("atoll binary should be built");
+    let elsewhere = tempfile::tempdir().expect("should create a temporary directory");
     let mut command = Command::new("timeout");
     command.args(["--kill-after=30", SECONDS]).arg(repository().join("examples").join(example).join("run"));
     command.args(arguments).env("ATOLL", atoll.get_program()).current_dir(elsewhere.path());
@@ -30,11 +32,11 @@ fn run(example: &str, arguments: &[&str]) -> String {
     text
 }
 
-/// These stand in the text, in this order.
+/// Asserts that `text` contains `lines` in the given order.
 fn assert_lines(text: &str, lines: &[&str]) {
     let mut rest = text;
     for line in lines {
-        let Some(at) = rest.find(line) else { panic!("{line:?} is not there, or not in its place:\n{text}") };
+        let Some(at) = rest.find(line) else { panic!("{line:?} is missing or out of order:\n{text}") };
         rest = &rest[at + line.len()..];
     }
 }
@@ -42,10 +44,13 @@ fn assert_lines(text: &str, lines: &[&str]) {
 #[test]
 fn news_on_two_postgresql_servers() {
     let text = run("news", &["--scale", "0.002"]);
-    for made in ["beijing        at a server, engine postgres", "hongkong       at a server, engine postgres"] {
-        assert!(text.contains(made), "{made:?} is not there:\n{text}");
+    for made in
+        ["beijing        external database, engine postgres", "hongkong       external database, engine postgres"]
+    {
+        assert!(text.contains(made), "{made:?} is missing:\n{text}");
     }
-    // What each server was asked for, and what it holds: readings lie with their readers, counts at both.
+    // Check the query sent to a server and the fragments on each. Reads are colocated with their users, and read counts
+    // are stored on both servers.
     assert_lines(
         &text,
         &[
@@ -89,7 +94,7 @@ fn three_nodes_elect_by_bully_and_keep_three_mariadb_servers_equal() {
             same,
             "preparing",
             "XA RECOVER",
-            "site \"db3\" was lost before the decision; rolled back",
+            "lost connection to site \"db3\" before the commit decision; transaction rolled back",
             "(0 rows)",
             same,
             "atoll.transactions_log",
@@ -133,15 +138,15 @@ fn scripts_prefer_the_variable_then_the_newer_build_then_the_path() -> std::io::
 #[test]
 fn a_site_of_the_demo_keeps_its_password() {
     const PASSWORD: &str = "s3cret-of-the-site";
-    let directory = tempfile::tempdir().expect("a directory");
-    // No such site; no such engine; nobody there.
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
+    // The cases are an unknown site, an unknown engine and an unreachable server.
     for (site, scheme, status, shown) in [
-        ("macau", "postgres", 2, "there are beijing, hongkong"),
+        ("macau", "postgres", 2, "the available sites are beijing, hongkong"),
         ("beijing", "oracle", 2, "postgres://, postgresql://, mysql://, mariadb://"),
         ("beijing", "postgres", 1, "site \"beijing\""),
         ("beijing", "mysql", 1, "site \"beijing\""),
     ] {
-        let mut atoll = atoll_command().expect("the program is built");
+        let mut atoll = atoll_command().expect("atoll binary should be built");
         atoll.current_dir(directory.path()).args(["demo", "--scale", "0.001", "--exit", "--site"]);
         let (found, text) = output(atoll.arg(format!("{site}={scheme}://app:{PASSWORD}@127.0.0.1:1/news")));
         assert_eq!(found, Some(status), "{text}");

@@ -1,4 +1,5 @@
-//! `examples/failover`, used as its README says: the lines that it prints are run as they stand, `kill -9` of the primary among them.
+//! Follows the README of `examples/failover`. The commands that the script prints are run verbatim, including the
+//! `kill -9` of the primary.
 
 use atoll_e2e::http::request;
 use atoll_e2e::repository;
@@ -15,14 +16,14 @@ use std::process::{Child, Command, Stdio};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-/// What the script may take; then it is ended, and ends its servers.
+/// The time limit for the script. After it, the script is terminated and stops its servers.
 const SECONDS: &str = "180";
 
-/// The script, while it runs.
+/// The running example script.
 struct Example {
     script: Child,
     http: SocketAddr,
-    /// What it has printed.
+    /// The lines that the script has printed.
     lines: Vec<String>,
 }
 
@@ -36,11 +37,11 @@ fn script(port: u16, within: &Path) -> Outcome<Command> {
 
 impl Example {
     fn start(within: &Path) -> Outcome<Example> {
-        // The servers' user passes through.
+        // Let the user that runs the database servers traverse the directory.
         fs::set_permissions(within, fs::Permissions::from_mode(0o711))?;
         let http = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?));
         let mut script = script(http.port(), within)?.stdout(Stdio::piped()).spawn()?;
-        let output = script.stdout.take().ok_or("no output")?;
+        let output = script.stdout.take().ok_or("stdout is not piped")?;
         let mut example = Example { script, http, lines: vec![] };
         for line in BufReader::new(output).lines() {
             example.lines.push(line?);
@@ -48,12 +49,12 @@ impl Example {
                 return Ok(example);
             }
         }
-        Err(format!("it has ended:\n{}", example.lines.join("\n")).into())
+        Err(format!("the script exited early:\n{}", example.lines.join("\n")).into())
     }
 
-    /// Runs the line that has these words in it: what that answers.
+    /// Runs the printed command that contains `words` and returns its output as JSON.
     fn run(&self, words: &str) -> Outcome<Value> {
-        let line = self.lines.iter().find(|line| line.contains(words)).ok_or(format!("no line with {words}"))?;
+        let line = self.lines.iter().find(|line| line.contains(words)).ok_or(format!("no line contains {words}"))?;
         let output = Command::new("bash").args(["-c", line]).env("no_proxy", "localhost").output()?;
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
@@ -88,7 +89,7 @@ fn writes_go_on_when_the_primary_is_killed() -> Outcome {
     let quoted = r#"INSERT INTO users (name, email) VALUES ("Eve", "eve@example.com")"#;
     let (code, refusal) = example.post("/query", &json!({ "query": quoted }))?;
     assert_eq!((code, &refusal["sqlstate"]), (400, &json!("42703")), "{refusal}");
-    assert_eq!(refusal["hint"], "Double quotes name a column. A text stands in single quotes: 'Eve'.");
+    assert_eq!(refusal["hint"], "Double quotes denote a column name. Use single quotes for a string literal: 'Eve'.");
 
     example.run("kill -9")?;
     let bob = example.run("Bob")?;
@@ -122,8 +123,8 @@ fn writes_go_on_when_the_primary_is_killed() -> Outcome {
 
     let http = example.http;
     drop(example);
-    assert!(TcpStream::connect(http).is_err(), "Atoll has ended");
-    assert_eq!(fs::read_dir(directory.path())?.count(), 0, "all files are removed");
+    assert!(TcpStream::connect(http).is_err(), "Atoll should have exited");
+    assert_eq!(fs::read_dir(directory.path())?.count(), 0, "all files should be removed");
     Ok(())
 }
 

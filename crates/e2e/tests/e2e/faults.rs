@@ -1,4 +1,6 @@
-//! One node of a cluster is wrong: it says what is wrong and what to do, and the others go on.
+//! Tests in which one node of a cluster is faulty or misconfigured.
+//!
+//! The node must report the problem and how to fix it, and the other nodes must keep working.
 
 use atoll_e2e::bank::{Teller, open_at_nodes, settle};
 use atoll_e2e::cluster::{Cluster, Settings, certify, clock};
@@ -14,7 +16,7 @@ use std::time::{Duration, Instant};
 
 type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-/// A row for each of these nodes, with a copy at each of them.
+/// Creates the table `turns`, with one counter row per node ID and a replica on each of `nodes`.
 fn make_turns(cluster: &Cluster, nodes: &[usize]) -> TestResult {
     let sites: Vec<String> = nodes.iter().map(|id| site(cluster, *id)).collect::<TestResult<_>>()?;
     let copies = "replication = 'all', on_replica_down = 'catch_up'";
@@ -27,13 +29,14 @@ fn make_turns(cluster: &Cluster, nodes: &[usize]) -> TestResult {
     Ok(())
 }
 
-/// The embedded site of a node.
+/// Returns the name of a node's embedded site.
 fn site(cluster: &Cluster, id: usize) -> TestResult<String> {
     let reply = cluster.connect()?.query(&format!("SELECT name FROM atoll.sites WHERE node = {id}"))?;
-    Ok(reply.scalar().ok_or("a node without a site")?.to_owned())
+    Ok(reply.scalar().ok_or("node has no site")?.to_owned())
 }
 
-/// Clients of these nodes write while something happens to another one, and for a moment longer. Each finds at the next node what it has written.
+/// Injects a fault while a client writes through each of `nodes`, and keeps writing briefly afterwards. Each client
+/// checks that the next node returns what it has written.
 fn meanwhile<T>(
     cluster: &mut Cluster,
     nodes: &[usize],
@@ -48,7 +51,7 @@ fn meanwhile<T>(
         let take_turns = |(id, mut here, mut there): (usize, Client, Client)| {
             scope.spawn(move || {
                 let written = count_up(id, &mut here, &mut there, stop);
-                written.map_err(|error| format!("a client of node {id}: {error}"))
+                written.map_err(|error| format!("client of node {id}: {error}"))
             })
         };
         let writers: Vec<_> = clients.into_iter().map(take_turns).collect();
@@ -58,16 +61,16 @@ fn meanwhile<T>(
             std::thread::sleep(Duration::from_millis(500));
             happened
         };
-        let joined = writers.into_iter().map(|writer| writer.join().expect("a client does not panic"));
+        let joined = writers.into_iter().map(|writer| writer.join().expect("client thread should not panic"));
         (happened, joined.collect::<Result<Vec<usize>, String>>())
     });
     let (happened, written) = (happened?, written?);
-    println!("writes meanwhile at the nodes {nodes:?}: {written:?}");
+    println!("concurrent writes on nodes {nodes:?}: {written:?}");
     assert!(written.iter().all(|count| *count > 0), "{written:?}\n{}", cluster.logs());
     Ok(happened)
 }
 
-/// Has clients stop when it is dropped, also by a panic: they would be waited for.
+/// Drop guard that stops the clients even after a panic. Otherwise the thread scope would wait for them forever.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -79,19 +82,19 @@ impl Drop for Stop<'_> {
 fn count_up(id: usize, here: &mut Client, there: &mut Client, stop: &AtomicBool) -> TestResult<usize> {
     let read = format!("SELECT n FROM turns WHERE id = {id}");
     let number = |client: &mut Client| -> TestResult<usize> {
-        Ok(client.query(&read)?.scalar().ok_or("the row is gone")?.parse()?)
+        Ok(client.query(&read)?.scalar().ok_or("the row is missing")?.parse()?)
     };
     let (first, mut written) = (number(here)?, 0);
     while !stop.load(Ordering::Relaxed) {
         match here.query(&format!("UPDATE turns SET n = n + 1 WHERE id = {id}")) {
             Ok(_) => written += 1,
-            // The table's copies have changed in the middle.
+            // The table's replicas changed during the statement.
             Err(error) if error.sqlstate() == Some("40001") => continue,
             Err(error) => return Err(error.into()),
         }
         let found = number(there)?;
         if found != first + written {
-            return Err(format!("{found} is read at the next node after {} was written", first + written).into());
+            return Err(format!("the next node returned {found} after {} was written", first + written).into());
         }
     }
     Ok(written)
@@ -111,22 +114,22 @@ fn a_node_of_another_cluster_is_refused() -> TestResult {
     let join = ("ATOLL_JOIN", cluster.node(1).peers_address().to_string());
     let empty = tempfile::tempdir()?;
     meanwhile(&mut cluster, &[1, 2, 3], |_| {
-        // Its directory is that of another cluster.
+        // The node's data directory belongs to another cluster.
         other.set(1, vec![join.clone()]);
         other.launch(1)?;
         assert!(!other.ended(1)?);
         other.says(1, &["cannot start", &ids[0], &ids[1]])?;
         other.says(1, &["HINT", "configuration"])?;
-        // It has no cluster, and the number of a node that is there.
+        // The node has an empty data directory, but its ID is already in use.
         other.set(1, vec![join, ("ATOLL_DATA", empty.path().display().to_string())]);
         other.launch(1)?;
         assert!(!other.ended(1)?);
-        other.says(1, &["cannot start", "node 1 of this cluster is alive at"])?;
-        other.says(1, &["HINT", "another id"])?;
+        other.says(1, &["cannot start", "node 1 of this cluster is already running at"])?;
+        other.says(1, &["HINT", "a different ID"])?;
         Ok(())
     })?;
     assert_eq!(cluster.connect()?.query("SELECT count(*) FROM atoll.nodes")?.scalar(), Some("3"));
-    // Nothing has happened to the other cluster.
+    // The other cluster is unaffected.
     other.set(1, vec![]);
     other.restart(1)?;
     other.node(1).connect()?.query("SELECT * FROM precious")?;
@@ -137,7 +140,7 @@ fn a_node_of_another_cluster_is_refused() -> TestResult {
 fn a_node_whose_certificate_has_expired_says_so() -> TestResult {
     let directory = tempfile::tempdir()?;
     let certify = |id: usize, clock: &Settings| certify(directory.path(), id, Ipv4Addr::LOCALHOST.into(), clock);
-    let mut cluster = Cluster::start_with(3, &|node| certify(node.id, &vec![]).expect("a certificate"));
+    let mut cluster = Cluster::start_with(3, &|node| certify(node.id, &vec![]).expect("should create a certificate"));
     make_turns(&cluster, &[1, 2, 3])?;
     cluster.kill(3);
     certify(3, &clock("-30d")?)?;
@@ -160,13 +163,13 @@ fn a_node_whose_clock_is_off_says_so() -> TestResult {
     make_turns(&cluster, &[1, 2, 3])?;
     let hours = "SELECT round(extract(epoch FROM now()) / 3600)";
     let [right, off] = [1, 3].map(|id| cluster.node(id).connect()?.query(hours));
-    println!("hours since 1970 at node 1: {:?}, at node 3: {:?}", right?.scalar(), off?.scalar());
+    println!("hours since 1970 on node 1: {:?}, on node 3: {:?}", right?.scalar(), off?.scalar());
     meanwhile(&mut cluster, &[1, 2, 3], |cluster| {
         cluster.says(3, &["WARN", "this node's clock is", "ahead", "NTP"])?;
         Ok(())
     })?;
     assert!(!cluster.node(1).said().contains("this node's clock"), "{}", cluster.node(1).said());
-    // What was written last counts, whoever takes it to be earlier.
+    // The latest write wins, regardless of the nodes' clocks.
     let mut clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).connect()).collect::<Result<_, _>>()?;
     for round in 0..60 {
         clients[round % 3].query(&format!("UPDATE turns SET n = {round} WHERE id = 9"))?;
@@ -175,14 +178,14 @@ fn a_node_whose_clock_is_off_says_so() -> TestResult {
             assert_eq!(found.scalar(), Some(round.to_string().as_str()));
         }
     }
-    // Nor does it matter that its time goes back.
+    // The node also tolerates its clock jumping backwards.
     cluster.kill(3);
     cluster.set(3, vec![]);
     cluster.restart(3)?;
     meanwhile(&mut cluster, &[1, 2, 3], |_| Ok(()))
 }
 
-/// Works at whichever node takes the client, and goes to another when that is over.
+/// Runs transfers on any node that accepts the connection, and reconnects when the connection is lost.
 fn work(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(), Error> {
     while !stop.load(Ordering::Relaxed) {
         teller.work(cluster, stop)?;
@@ -199,10 +202,10 @@ fn damaged_messages_change_nothing() -> TestResult {
         if node.id != 2 {
             return vec![];
         }
-        let proxy = way.get_or_init(|| Proxy::to(node.peers_address()).expect("a port"));
+        let proxy = way.get_or_init(|| Proxy::to(node.peers_address()).expect("proxy should bind a port"));
         vec![("ATOLL_CLUSTER_ADVERTISE", proxy.address().to_string())]
     });
-    let way = way.into_inner().ok_or("there is no node 2")?;
+    let way = way.into_inner().ok_or("node 2 was not configured")?;
     open_at_nodes(&cluster, CLIENTS)?;
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, 17)).collect();
     let stop = AtomicBool::new(false);
@@ -213,18 +216,18 @@ fn damaged_messages_change_nothing() -> TestResult {
         way.damage(false);
         std::thread::sleep(Duration::from_secs(1));
         stop.store(true, Ordering::Relaxed);
-        workers.into_iter().map(|worker| worker.join().expect("a client does not panic")).collect()
+        workers.into_iter().map(|worker| worker.join().expect("client thread should not panic")).collect()
     });
     let acknowledged: Vec<usize> = tellers.iter().map(Teller::acknowledged).collect();
-    println!("{} messages damaged; transfers acknowledged to each client: {acknowledged:?}", way.damaged());
+    println!("{} messages corrupted; transfers acknowledged per client: {acknowledged:?}", way.damaged());
     worked?;
     assert!(way.damaged() > 5);
-    cluster.says(2, &["WARN", "was damaged on its way"])?;
+    cluster.says(2, &["WARN", "was corrupted in transit"])?;
     settle(&cluster, &tellers)?;
     Ok(())
 }
 
-/// Whatever comes to the port at which nodes speak to each other.
+/// Malformed input on the peer port is logged and does not affect the cluster.
 #[test]
 fn garbage_changes_nothing() -> TestResult {
     let mut cluster = Cluster::start(3);
@@ -243,17 +246,17 @@ fn garbage_changes_nothing() -> TestResult {
     })
 }
 
-/// Says something at a port until the other side has enough of it; from which port of its own.
+/// Sends `garbage` to an address and reads until the connection closes or times out. Returns the local port.
 fn throw(to: SocketAddr, garbage: &[u8]) -> io::Result<u16> {
     let mut stream = TcpStream::connect(to)?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     let port = stream.local_addr()?.port();
-    // It may be closed in the middle.
+    // The server may close the connection before everything is sent.
     let _ = stream.write_all(garbage).and_then(|()| stream.read_to_end(&mut vec![]));
     Ok(port)
 }
 
-/// Rows at one node, written through any.
+/// Tracks the rows of a table that is stored on one node and written through any node.
 struct Rows {
     acknowledged: usize,
 }
@@ -273,12 +276,13 @@ impl Rows {
         Ok(())
     }
 
-    /// No more are taken through these nodes, and those that there are can be read.
+    /// Checks that inserts through each of the given nodes fail with a disk-full error and that existing rows remain
+    /// readable.
     fn are_refused(&mut self, cluster: &Cluster, disk: &SmallDisk, through: &[usize]) -> TestResult {
-        // Free space is looked at now and then.
+        // Free space is only checked periodically.
         std::thread::sleep(Duration::from_secs(1));
         for &through in through {
-            let error = self.insert(cluster, through).expect_err("there is no room");
+            let error = self.insert(cluster, through).expect_err("insert should fail on a full disk");
             println!("through node {through}: {error}");
             assert_eq!(error.sqlstate(), Some("53100"), "{error}");
             assert!(error.to_string().contains(&disk.path().display().to_string()), "{error}");
@@ -291,7 +295,7 @@ impl Rows {
 #[test]
 fn a_node_whose_disk_is_full_says_so() -> TestResult {
     let Some(disk) = SmallDisk::mount(512) else {
-        println!("SKIPPED: this user may not mount a small file system; root may");
+        println!("SKIPPED: permission denied to mount a small file system; run as root");
         return Ok(());
     };
     let mut cluster = Cluster::start_with(3, &|node| match node.id {
@@ -304,27 +308,29 @@ fn a_node_whose_disk_is_full_says_so() -> TestResult {
     let mut rows = Rows { acknowledged: 0 };
     (1..=3).try_for_each(|through| rows.insert(&cluster, through))?;
 
-    // Less than is kept free for what the cluster needs: the node goes on with the others.
+    // Free space is below the reserve for cluster metadata. Row writes fail, but the node still takes part in the
+    // cluster.
     disk.fill(64)?;
     meanwhile(&mut cluster, &[1, 2], |cluster| {
         rows.are_refused(cluster, &disk, &[1, 3])?;
         cluster.node(3).connect()?.query("CREATE TABLE made_meanwhile (id int PRIMARY KEY)")?;
         Ok(disk.free()?)
     })?;
-    cluster.eventually("there is room again", |_| rows.insert(&cluster, 3).map(|()| true))?;
+    cluster.eventually("inserts succeed again", |_| rows.insert(&cluster, 3).map(|()| true))?;
 
-    // Not even that: it stands still, and goes on by itself. Its own clients may hear that it knows of no coordinator.
+    // Now there is no room for cluster metadata either. The node stalls and resumes automatically. Meanwhile its own
+    // clients may get an error that there is no coordinator.
     disk.fill(16)?;
     meanwhile(&mut cluster, &[1, 2], |cluster| {
         rows.are_refused(cluster, &disk, &[1, 2])?;
         cluster.node(1).connect()?.query("DROP TABLE made_meanwhile")?;
-        cluster.says(3, &["WARN", "it is tried on", "are left on the disk of"])?;
+        cluster.says(3, &["WARN", "is taking a long time; retrying", "of disk space left for"])?;
         Ok(disk.free()?)
     })?;
-    cluster.eventually("there is room again", |_| rows.insert(&cluster, 3).map(|()| true))?;
+    cluster.eventually("inserts succeed again", |_| rows.insert(&cluster, 3).map(|()| true))?;
     cluster.node(3).connect()?.query("CREATE TABLE made_again (id int PRIMARY KEY)")?;
 
-    // Nothing at all.
+    // The disk is completely full.
     disk.fill(0)?;
     meanwhile(&mut cluster, &[1, 2], |cluster| {
         rows.are_refused(cluster, &disk, &[1, 2])?;
@@ -332,7 +338,7 @@ fn a_node_whose_disk_is_full_says_so() -> TestResult {
         cluster.kill(3);
         Ok(cluster.restart(3)?)
     })?;
-    cluster.eventually("node 1 finds it again", |_| {
+    cluster.eventually("node 1 can read the table again", |_| {
         cluster.node(1).connect()?.query("SELECT * FROM t LIMIT 1").map(|_| true)
     })?;
     rows.check(&cluster, 1)?;
@@ -340,28 +346,29 @@ fn a_node_whose_disk_is_full_says_so() -> TestResult {
     rows.check(&cluster, 2)
 }
 
-/// A node that is started while its cluster is down says for whom it waits, and says it at once. It lives, and is not ready.
+/// A node that starts while the rest of its cluster is down immediately reports which nodes it is waiting for. It is
+/// healthy but not ready.
 #[test]
 fn a_node_started_alone_names_those_that_are_missing() -> TestResult {
     let mut cluster = Cluster::start(3);
     assert_eq!(cluster.node(2).get("/ready")?.0, 200);
     (1..=3).for_each(|id| cluster.kill(id));
     cluster.launch(2)?;
-    let missing = "this node waits for nodes 1 and 3";
+    let missing = "this node is waiting for nodes 1 and 3";
     let began = Instant::now();
     while !cluster.node(2).connect().is_err_and(|refused| refused.to_string().contains(missing)) {
         assert!(began.elapsed() < Duration::from_secs(30), "{}", cluster.node(2).said());
         std::thread::sleep(Duration::from_millis(50));
     }
-    println!("named after {:?}", began.elapsed());
+    println!("missing nodes reported after {:?}", began.elapsed());
     let again = Instant::now();
-    let refused = cluster.node(2).connect().expect_err("there is no majority");
+    let refused = cluster.node(2).connect().expect_err("connection should be rejected without a majority");
     assert_eq!(refused.sqlstate(), Some("57P03"), "{refused}");
-    assert!(again.elapsed() < Duration::from_secs(3), "nobody waits in vain: {:?}", again.elapsed());
+    assert!(again.elapsed() < Duration::from_secs(3), "connection should be rejected promptly: {:?}", again.elapsed());
     let (status, why) = cluster.node(2).get("/ready")?;
     assert!(status == 503 && why.contains(missing) && why.contains("57P03"), "{status} {why}");
     assert_eq!(cluster.node(2).get("/health")?.0, 200);
-    // One more is a majority.
+    // A second node forms a majority.
     cluster.restart(3)?;
     let began = Instant::now();
     while cluster.node(2).get("/ready")?.0 != 200 {

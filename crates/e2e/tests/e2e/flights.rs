@@ -1,4 +1,5 @@
-//! `examples/flights`: its schema, its sample of real flights, its queries, with the command line's own tools; PostgreSQL answers the same.
+//! Loads the schema and sample data of `examples/flights` with the command-line tools, and checks that its queries
+//! return the same results as on PostgreSQL.
 
 use atoll_e2e::compare::{Kind, same_rows, written_row};
 use atoll_e2e::repository;
@@ -30,7 +31,7 @@ fn output(command: &mut Command) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// PostgreSQL has the grammar of partitions; only where they lie is new to it.
+/// Removes the site and placement clauses from a statement. PostgreSQL supports the remaining partition syntax.
 fn for_postgres(sql: &str) -> Option<String> {
     if sql.starts_with("CREATE SITE") {
         return None;
@@ -41,7 +42,7 @@ fn for_postgres(sql: &str) -> Option<String> {
 
 fn postgres() -> (PostgreSql, Client) {
     let server = PostgreSql::start();
-    let mut client = server.connect().expect("a new server answers");
+    let mut client = server.connect().expect("should connect");
     for sql in statements(&text("schema.sql")).iter().filter_map(|s| for_postgres(s)) {
         client.query(&sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     }
@@ -65,13 +66,13 @@ fn postgres_answers_with_rows() {
 fn atoll_equals_postgres() {
     let (_server, mut original) = postgres();
     let atoll = Atoll::start();
-    let command = || atoll_command().expect("the program is built");
+    let command = || atoll_command().expect("atoll binary should be built");
     output(command().args(["sql", "-f"]).arg(example("schema.sql")).arg(atoll.url()));
     for table in TABLES {
         let file = example(&format!("sample/{table}.csv.gz"));
         output(command().args(["load", "--url", &atoll.url(), table]).arg(file));
     }
-    let mut tested = atoll.connect().expect("it answers");
+    let mut tested = atoll.connect().expect("should connect");
     let mut wrong = Vec::new();
     let counts = TABLES.iter().map(|t| format!("SELECT count(*), '{t}' FROM {t}"));
     for sql in counts.chain(statements(&text("queries.sql"))) {

@@ -1,6 +1,8 @@
-//! Bad input over the wire: broken statements, hostile frames. The server refuses with a code and lives on.
+//! Tests with invalid statements and malformed protocol messages. The server must return an error code and keep
+//! running.
 //!
-//! `ATOLL_HOSTILE_SECONDS` bounds the random part (15), `ATOLL_HOSTILE_SEED` repeats it.
+//! `ATOLL_HOSTILE_SECONDS` sets the duration of the randomized test (default 15), and `ATOLL_HOSTILE_SEED` reproduces
+//! it.
 
 use atoll_e2e::budget;
 use atoll_e2e::rng::Rng;
@@ -16,11 +18,11 @@ fn alive(server: &dyn Server, after: &str) {
     assert_eq!(reply.scalar(), Some("2"), "after {after}");
 }
 
-/// Sends bytes and reads what comes until the other side closes or has been silent for a moment.
+/// Sends `bytes` and reads the response until the server closes the connection or a short timeout expires.
 fn exchange(server: &dyn Server, bytes: &[u8]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(server.address()).expect("it listens");
-    stream.set_read_timeout(Some(Duration::from_millis(150))).expect("a timeout");
-    // The server may close before it has read everything.
+    let mut stream = TcpStream::connect(server.address()).expect("should connect");
+    stream.set_read_timeout(Some(Duration::from_millis(150))).expect("should set the read timeout");
+    // The server may close the connection before it has read everything.
     let _ = stream.write_all(bytes);
     let mut answer = Vec::new();
     let mut chunk = [0; 4096];
@@ -56,8 +58,8 @@ fn message(tag: u8, body: &[u8]) -> Vec<u8> {
     frame(tag, body.len() as i32 + 4, body)
 }
 
-/// Frames that lie about themselves, before and after the start-up.
-fn hostile_frames(server: &dyn Server) {
+/// Sends malformed messages, both before and after startup.
+fn malformed_frames(server: &dyn Server) {
     let good = startup(server);
     let raw: Vec<(&str, Vec<u8>)> = vec![
         ("nothing", vec![]),
@@ -66,11 +68,11 @@ fn hostile_frames(server: &dyn Server) {
         ("HTTP", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
         ("a huge start-up", [i32::MAX.to_be_bytes(), 196_608_i32.to_be_bytes()].concat()),
         ("a negative start-up", [(-1_i32).to_be_bytes(), 196_608_i32.to_be_bytes()].concat()),
-        ("a start-up of no length", [0_i32.to_be_bytes(), 196_608_i32.to_be_bytes()].concat()),
+        ("a start-up with length 0", [0_i32.to_be_bytes(), 196_608_i32.to_be_bytes()].concat()),
         ("protocol 1.0", [8_i32.to_be_bytes(), 65_536_i32.to_be_bytes()].concat()),
         ("protocol 9.0", [8_i32.to_be_bytes(), (9_i32 << 16).to_be_bytes()].concat()),
         ("a start-up without a terminator", [12_i32.to_be_bytes(), 196_608_i32.to_be_bytes(), *b"user"].concat()),
-        ("a cancel of nobody", [16_i32, 80_877_102, 1, 1].map(i32::to_be_bytes).concat()),
+        ("a cancel request for an unknown backend", [16_i32, 80_877_102, 1, 1].map(i32::to_be_bytes).concat()),
         ("a short cancel", [8_i32, 80_877_102].map(i32::to_be_bytes).concat()),
         ("SSL twice", [8_i32, 80_877_103, 8, 80_877_103].map(i32::to_be_bytes).concat()),
         ("GSS", [8_i32, 80_877_104].map(i32::to_be_bytes).concat()),
@@ -81,8 +83,8 @@ fn hostile_frames(server: &dyn Server) {
         alive(server, name);
     }
     let started: Vec<(&str, Vec<u8>)> = vec![
-        ("a query longer than it is", frame(b'Q', 1000, b"SELECT 1\0")),
-        ("a query shorter than it is", frame(b'Q', 8, b"SELECT 1\0")),
+        ("a query whose declared length is too long", frame(b'Q', 1000, b"SELECT 1\0")),
+        ("a query whose declared length is too short", frame(b'Q', 8, b"SELECT 1\0")),
         ("a query without a terminator", message(b'Q', b"SELECT 1")),
         ("a query with a terminator in it", message(b'Q', b"SELECT\0 1\0")),
         ("a query that is not UTF-8", message(b'Q', b"SELECT '\xff\xfe\xc0'\0")),
@@ -93,11 +95,11 @@ fn hostile_frames(server: &dyn Server) {
         ("length 3", frame(b'S', 3, b"")),
         ("an unknown tag", message(b'~', b"abc")),
         ("tag 0", message(0, b"")),
-        ("a password that nobody asked for", message(b'p', b"secret\0")),
-        ("copy data out of place", message(b'd', b"1\t2\n")),
-        ("copy done out of place", message(b'c', b"")),
+        ("an unsolicited password message", message(b'p', b"secret\0")),
+        ("CopyData outside COPY", message(b'd', b"1\t2\n")),
+        ("CopyDone outside COPY", message(b'c', b"")),
         ("a bind without a statement", [message(b'B', b"\0nosuch\0\0\0\0\0\0\0"), message(b'S', b"")].concat()),
-        ("a bind cut short", [message(b'B', b"\0\0\0"), message(b'S', b"")].concat()),
+        ("a truncated bind", [message(b'B', b"\0\0\0"), message(b'S', b"")].concat()),
         (
             "a bind with 65535 parameters",
             [message(b'P', b"\0SELECT 1\0\0\0"), message(b'B', b"\0\0\0\0\xff\xff")].concat(),
@@ -131,26 +133,26 @@ fn hostile_frames(server: &dyn Server) {
             .concat(),
         ),
         (
-            "a format that does not exist",
+            "an invalid format code",
             [message(b'P', b"\0SELECT 1\0\0\0"), message(b'B', b"\0\0\0\x01\0\x09\0\0\0\0"), message(b'S', b"")]
                 .concat(),
         ),
         ("a parse with 65535 types", [message(b'P', b"\0SELECT 1\0\xff\xff"), message(b'S', b"")].concat()),
-        ("an execute of no portal", [message(b'E', b"nosuch\0\0\0\0\0"), message(b'S', b"")].concat()),
-        ("a describe of what", [message(b'D', b"Zx\0"), message(b'S', b"")].concat()),
-        ("a close of what", [message(b'C', b"Zx\0"), message(b'S', b"")].concat()),
+        ("an execute of an unknown portal", [message(b'E', b"nosuch\0\0\0\0\0"), message(b'S', b"")].concat()),
+        ("a describe with an invalid object type", [message(b'D', b"Zx\0"), message(b'S', b"")].concat()),
+        ("a close with an invalid object type", [message(b'C', b"Zx\0"), message(b'S', b"")].concat()),
         ("a function call", message(b'F', b"\0\0\0\x01\0\0\0\0\0\0")),
         ("many syncs", message(b'S', b"").repeat(1000)),
         ("a second start-up", good.clone()),
     ];
     for (name, bytes) in started {
         let answer = exchange(server, &[good.clone(), bytes].concat());
-        assert!(!answer.is_empty(), "{name}: not even the start-up was answered");
+        assert!(!answer.is_empty(), "{name}: no response to the startup message");
         alive(server, name);
     }
 }
 
-/// Real traffic with bits turned, pieces cut, doubled and moved.
+/// Sends valid messages after randomly flipping bits and truncating, duplicating or deleting bytes.
 fn random_frames(server: &dyn Server) {
     let seed = std::env::var("ATOLL_HOSTILE_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(Rng::fresh_seed);
     println!("seed {seed}");
@@ -179,7 +181,7 @@ fn random_frames(server: &dyn Server) {
             bytes.extend_from_slice(piece);
         }
         for _ in 0..rng.between(1, 6) {
-            // The start-up itself is spared mostly, or nothing behind it would be reached.
+            // Usually leave the startup message intact, because otherwise the later messages are never processed.
             let low = if rng.chance(85) && bytes.len() > good.len() { good.len() } else { 0 };
             let at = low + rng.below((bytes.len() - low).max(1)).min(bytes.len().saturating_sub(low + 1));
             match rng.below(5) {
@@ -203,10 +205,10 @@ fn random_frames(server: &dyn Server) {
     alive(server, &format!("seed {seed}"));
 }
 
-/// Statements that are not, or ask for too much.
+/// Sends statements that are invalid or exceed limits.
 fn bad_statements(server: &dyn Server) {
-    let mut client = server.connect().expect("a connection");
-    client.set_timeout(Duration::from_secs(60)).expect("a timeout");
+    let mut client = server.connect().expect("should connect");
+    client.set_timeout(Duration::from_secs(60)).expect("should set the timeout");
     let deep = |open: &str, close: &str, n: usize| format!("SELECT {}1{}", open.repeat(n), close.repeat(n));
     let mut statements: Vec<(String, bool)> = [
         "SELECT",
@@ -317,7 +319,7 @@ fn bad_statements(server: &dyn Server) {
         }
         let reply = client.query("ROLLBACK").and_then(|_| client.query("SELECT 1"));
         assert_eq!(reply.unwrap_or_else(|e| panic!("after {shown}: {e}")).scalar(), Some("1"), "after {shown}");
-        // The same by the other protocol.
+        // Repeat with the extended protocol.
         match client.execute(&sql, &[]) {
             Err(Error::Io(e)) => panic!("{shown}, extended: the connection broke: {e}"),
             Err(Error::Sql { sqlstate, message }) if sqlstate == "XX000" => {
@@ -327,13 +329,13 @@ fn bad_statements(server: &dyn Server) {
         }
         client.query("ROLLBACK").unwrap_or_else(|e| panic!("after {shown}, extended: {e}"));
     }
-    assert!(wrong.is_empty(), "{} answers are wrong:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(wrong.is_empty(), "{} responses are wrong:\n{}", wrong.len(), wrong.join("\n"));
     alive(server, "bad statements");
 }
 
-/// Parameters that do not fit.
+/// Sends parameters that have an invalid value or count.
 fn bad_parameters(server: &dyn Server) {
-    let mut client = server.connect().expect("a connection");
+    let mut client = server.connect().expect("should connect");
     let mut wrong = Vec::new();
     for (sql, parameters, sqlstate) in [
         ("SELECT $1::int", &[Some("abc")][..], "22P02"),
@@ -347,37 +349,37 @@ fn bad_parameters(server: &dyn Server) {
     ] {
         let refusal = client.execute(sql, parameters).expect_err(sql);
         if refusal.sqlstate() != Some(sqlstate) {
-            wrong.push(format!("{sql} with {parameters:?}: {refusal}, not {sqlstate}"));
+            wrong.push(format!("{sql} with {parameters:?}: expected {sqlstate}, got {refusal}"));
         }
         assert_eq!(client.execute("SELECT $1::int", &[None]).expect("NULL").rows, [[None]]);
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Connections that come and go, some in the middle of something.
-fn leaving_clients(server: &dyn Server) {
-    let mut client = server.connect().expect("a connection");
-    client.query("CREATE TABLE left_behind (id int PRIMARY KEY, v int)").expect("a table");
-    client.query("INSERT INTO left_behind VALUES (1, 0)").expect("a row");
+/// Disconnects clients in the middle of a transaction or of a result.
+fn abrupt_disconnects(server: &dyn Server) {
+    let mut client = server.connect().expect("should connect");
+    client.query("CREATE TABLE left_behind (id int PRIMARY KEY, v int)").expect("CREATE TABLE should succeed");
+    client.query("INSERT INTO left_behind VALUES (1, 0)").expect("INSERT should succeed");
     for n in 0..60 {
-        let mut other = server.connect().expect("a connection");
-        other.query("BEGIN").expect("a transaction");
-        other.query("UPDATE left_behind SET v = v + 1 WHERE id = 1").expect("its row is free again");
+        let mut other = server.connect().expect("should connect");
+        other.query("BEGIN").expect("BEGIN should succeed");
+        other.query("UPDATE left_behind SET v = v + 1 WHERE id = 1").expect("row lock should have been released");
         if n % 3 == 0 {
-            other.query("COMMIT").expect("a commit");
+            other.query("COMMIT").expect("COMMIT should succeed");
         }
     }
-    let v = client.query("SELECT v FROM left_behind").expect("the row");
+    let v = client.query("SELECT v FROM left_behind").expect("SELECT should succeed");
     assert_eq!(v.scalar(), Some("20"));
-    // Gone while a long answer is on its way.
+    // Disconnect while the server is sending a large result.
     for _ in 0..5 {
-        let mut stream = TcpStream::connect(server.address()).expect("it listens");
+        let mut stream = TcpStream::connect(server.address()).expect("should connect");
         let query = message(b'Q', b"SELECT g, repeat('x', 1000) FROM generate_series(1, 100000) g\0");
         stream.write_all(&[startup(server), query].concat()).expect("sent");
         let mut chunk = [0; 100];
-        stream.read_exact(&mut chunk).expect("a beginning");
+        stream.read_exact(&mut chunk).expect("should read the start of the response");
     }
-    alive(server, "clients that left");
+    alive(server, "abrupt disconnects");
 }
 
 macro_rules! on_both {
@@ -394,21 +396,21 @@ macro_rules! on_both {
             fn $name() {
                 let mut server = super::Atoll::start();
                 super::$name(&server);
-                assert!(server.is_running(), "it has ended: {}", server.log_tail());
-                let log = std::fs::read_to_string(server.log()).expect("its log");
-                assert!(!log.contains("panicked"), "something panicked:\n{}", server.log_tail());
+                assert!(server.is_running(), "the server exited: {}", server.log_tail());
+                let log = std::fs::read_to_string(server.log()).expect("should read the log");
+                assert!(!log.contains("panicked"), "the server panicked:\n{}", server.log_tail());
             })*
         }
     };
 }
 
-on_both!(hostile_frames, bad_statements, bad_parameters, leaving_clients);
+on_both!(malformed_frames, bad_statements, bad_parameters, abrupt_disconnects);
 
 #[test]
 fn atoll_survives_random_frames() {
     let mut server = Atoll::start();
     random_frames(&server);
-    assert!(server.is_running(), "it has ended: {}", server.log_tail());
-    let log = std::fs::read_to_string(server.log()).expect("its log");
-    assert!(!log.contains("panicked"), "something panicked:\n{}", server.log_tail());
+    assert!(server.is_running(), "the server exited: {}", server.log_tail());
+    let log = std::fs::read_to_string(server.log()).expect("should read the log");
+    assert!(!log.contains("panicked"), "the server panicked:\n{}", server.log_tail());
 }

@@ -1,6 +1,6 @@
-//! `Idempotency-Key` on `POST /query` and on the routes that change the cluster.
+//! Tests for `Idempotency-Key` on `POST /query` and on the routes that change the cluster.
 //!
-//! Invariant: a request that is sent twice with one key takes effect once or is rejected.
+//! Invariant: a request that is sent twice with the same key either takes effect once or is rejected.
 
 use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::http::{Answer, request};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 fn post(atoll: &Atoll, path: &str, key: &str, body: &Value) -> Answer {
     let (line, key) = (format!("POST {path}"), format!("Idempotency-Key: {key}"));
     let head = [line.as_str(), key.as_str(), "Content-Type: application/json"];
-    request(atoll.http_address(), &head, body.to_string().as_bytes()).expect("the server responds")
+    request(atoll.http_address(), &head, body.to_string().as_bytes()).expect("server should respond")
 }
 
 fn query(atoll: &Atoll, key: &str, sql: &str) -> Answer {
@@ -32,8 +32,8 @@ fn a_write_takes_effect_once() {
     let first = json_of(&response, 200);
     assert_eq!(response.header("idempotency-replayed"), None);
 
-    atoll.terminate().expect("an orderly stop");
-    atoll.restart().expect("a restart");
+    atoll.terminate().expect("server should stop cleanly");
+    atoll.restart().expect("server should restart");
     let response = post(&atoll, "/query", "a", &insert(7));
     let second = json_of(&response, 200);
     assert_eq!(response.header("idempotency-replayed"), Some("true"));

@@ -1,4 +1,6 @@
-//! Several statements in one message are a transaction block, which scripts cannot show, as they run by the extended protocol too.
+//! Tests that several statements in one `Query` message form an implicit transaction block.
+//!
+//! The sqllogictest scripts cannot cover this, because they also run with the extended protocol.
 
 use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::server::{Atoll, PostgreSql, Server};

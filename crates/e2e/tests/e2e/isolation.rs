@@ -1,7 +1,7 @@
-//! What transactions that run at the same time see of each other, at every isolation level; each test also runs on PostgreSQL,
-//! which shows that the test asks for no more than the level promises.
+//! Tests for the visibility of concurrent transactions at every isolation level.
 //!
-//! The anomalies are those of Adya, *Weak Consistency* (1999), in the tests' names as PostgreSQL's manual has them.
+//! Each test also runs on PostgreSQL, to confirm that it requires no more than the level guarantees. The anomalies are
+//! those in Adya, *Weak Consistency* (1999), and are named as in PostgreSQL's manual.
 
 use atoll_e2e::asking::run;
 use atoll_e2e::bank::{ACCOUNTS, TOTAL, Teller, is_transient, setup};
@@ -12,7 +12,7 @@ use atoll_e2e::wire::{Client, Error};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A server, and the clause that spreads a table over its sites.
+/// A server and the clause that distributes a table over its sites.
 struct World<'a> {
     server: &'a dyn Server,
     spread: &'a str,
@@ -20,10 +20,10 @@ struct World<'a> {
 
 impl World<'_> {
     fn connect(&self) -> Client {
-        self.server.connect().unwrap_or_else(|e| panic!("connecting: {e}"))
+        self.server.connect().unwrap_or_else(|e| panic!("could not connect: {e}"))
     }
 
-    /// A table of numbered counters at several sites.
+    /// Creates a table of `rows` counters, each set to `value`, and returns a connection.
     fn counters(&self, name: &str, rows: i64, value: i64) -> Client {
         let mut client = self.connect();
         run(&mut client, &format!("CREATE TABLE {name} (id int PRIMARY KEY, v bigint NOT NULL) {}", self.spread));
@@ -37,7 +37,7 @@ fn number(client: &mut Client, sql: &str) -> i64 {
     reply.scalar().and_then(|t| t.parse().ok()).unwrap_or_else(|| panic!("{sql}: {reply:?}"))
 }
 
-/// Runs a statement that may be refused with a code that asks to try again; whether it was done.
+/// Runs a statement and returns true if it succeeded. After a retryable error, rolls back and returns false.
 fn attempt(client: &mut Client, sql: &str) -> bool {
     match client.query(sql) {
         Ok(_) => true,
@@ -52,7 +52,7 @@ fn attempt(client: &mut Client, sql: &str) -> bool {
 fn every_snapshot_has_the_same_total(world: &World) {
     let mut client = world.connect();
     let statements = setup(!world.spread.is_empty(), 4);
-    // The sites are there already.
+    // The sites already exist.
     for sql in statements.iter().filter(|s| !s.starts_with("CREATE SITE")) {
         run(&mut client, sql);
     }
@@ -87,26 +87,26 @@ fn every_snapshot_has_the_same_total(world: &World) {
         std::thread::sleep(time);
         stop.store(true, Ordering::Relaxed);
         for reader in readers {
-            reader.join().expect("every snapshot has the same total");
+            reader.join().expect("every snapshot should have the same total");
         }
         for writer in writers {
-            writer.join().expect("a writer does not panic").expect("only transient refusals");
+            writer.join().expect("writer thread should not panic").expect("writers should get only transient errors");
         }
     });
     let done: usize = tellers.iter().map(Teller::acknowledged).sum();
     let reads = reads.load(Ordering::Relaxed);
     println!("{done} transfers, {reads} snapshots");
-    assert!(done > 50 && reads > 20, "hardly any load: {done} transfers, {reads} snapshots");
+    assert!(done > 50 && reads > 20, "too little load: {done} transfers, {reads} snapshots");
 }
 
-/// Every account read by its key, in one transaction.
+/// Reads each account by key in one transaction and checks the total.
 fn one_snapshot_by_key(client: &mut Client) {
     run(client, "BEGIN ISOLATION LEVEL REPEATABLE READ");
     let mut sum = 0;
     for id in 0..ACCOUNTS {
         let reply = client.execute("SELECT balance FROM accounts WHERE id = $1", &[Some(&id.to_string())]);
-        let reply = reply.expect("a balance");
-        sum += reply.scalar().and_then(|t| t.parse::<i64>().ok()).expect("one balance");
+        let reply = reply.expect("query should succeed");
+        sum += reply.scalar().and_then(|t| t.parse::<i64>().ok()).expect("result should be one balance");
     }
     assert_eq!(sum, TOTAL, "accounts read one by one in one transaction");
     run(client, "COMMIT");
@@ -141,11 +141,11 @@ fn increments_are_not_lost(world: &World) {
     });
     let done = done.load(Ordering::Relaxed);
     assert_eq!(number(&mut client, "SELECT sum(v) FROM incremented"), done);
-    // A statement in READ COMMITTED waits for the other's commit and goes on with its result.
-    assert_eq!(done, 240, "some were refused rather than made to wait");
+    // In READ COMMITTED, an UPDATE waits for the concurrent transaction to commit and then uses the updated row.
+    assert_eq!(done, 240, "some updates failed instead of waiting");
 }
 
-fn a_lost_update_is_refused_at_repeatable_read(world: &World) {
+fn repeatable_read_prevents_lost_update(world: &World) {
     let mut a = world.counters("lost", 3, 10);
     let mut b = world.connect();
     for level in ["REPEATABLE READ", "SERIALIZABLE"] {
@@ -156,14 +156,14 @@ fn a_lost_update_is_refused_at_repeatable_read(world: &World) {
         }
         run(&mut a, "UPDATE lost SET v = 11 WHERE id = 1");
         run(&mut a, "COMMIT");
-        // Refused at once, or at the commit.
+        // Either the UPDATE or the COMMIT may fail.
         let done = attempt(&mut b, "UPDATE lost SET v = 12 WHERE id = 1") && attempt(&mut b, "COMMIT");
-        assert!(!done, "{level}: the second writer overwrote what it had not seen");
+        assert!(!done, "{level}: the second writer overwrote a concurrent update");
         assert_eq!(number(&mut a, "SELECT v FROM lost WHERE id = 1"), 11, "{level}");
     }
 }
 
-fn reads_repeat_as_the_level_says(world: &World) {
+fn read_repeatability_matches_isolation_level(world: &World) {
     let mut a = world.counters("repeated", 6, 1);
     let mut b = world.connect();
     for (level, stays) in [("READ COMMITTED", false), ("REPEATABLE READ", true), ("SERIALIZABLE", true)] {
@@ -188,8 +188,8 @@ fn reads_repeat_as_the_level_says(world: &World) {
     }
 }
 
-/// Two doctors on call each see the other and go home.
-fn write_skew_is_refused_when_serializable(world: &World) {
+/// The classic write skew: two doctors each see that the other is on call, and both go off call.
+fn serializable_prevents_write_skew(world: &World) {
     let mut a = world.counters("on_call", 2, 1);
     let mut b = world.connect();
     for client in [&mut a, &mut b] {
@@ -199,10 +199,10 @@ fn write_skew_is_refused_when_serializable(world: &World) {
     let first = attempt(&mut a, "UPDATE on_call SET v = 0 WHERE id = 1");
     let second = attempt(&mut b, "UPDATE on_call SET v = 0 WHERE id = 2");
     let committed = [first && attempt(&mut a, "COMMIT"), second && attempt(&mut b, "COMMIT")];
-    assert!(committed != [true, true], "both went home");
+    assert!(committed != [true, true], "both transactions committed");
     assert!(number(&mut a, "SELECT sum(v) FROM on_call") >= 1);
 
-    // Snapshot isolation, which REPEATABLE READ is, lets it happen: nobody may be refused here.
+    // REPEATABLE READ is snapshot isolation, which allows write skew, so both transactions must commit.
     run(&mut a, "UPDATE on_call SET v = 1");
     for client in [&mut a, &mut b] {
         run(client, "BEGIN ISOLATION LEVEL REPEATABLE READ");
@@ -214,7 +214,7 @@ fn write_skew_is_refused_when_serializable(world: &World) {
     run(&mut b, "COMMIT");
 }
 
-/// Each inserts what the other's predicate would have found.
+/// Each transaction inserts a row that matches the other's predicate.
 fn predicates_are_protected_when_serializable(world: &World) {
     let mut a = world.connect();
     run(&mut a, &format!("CREATE TABLE classes (id int PRIMARY KEY, class int, v int) {}", world.spread));
@@ -228,10 +228,10 @@ fn predicates_are_protected_when_serializable(world: &World) {
     let first = attempt(&mut a, "INSERT INTO classes VALUES (5, 2, 30)");
     let second = attempt(&mut b, "INSERT INTO classes VALUES (6, 1, 300)");
     let committed = [first && attempt(&mut a, "COMMIT"), second && attempt(&mut b, "COMMIT")];
-    assert!(committed != [true, true], "no serial order explains both");
+    assert!(committed != [true, true], "both transactions committed, which is not serializable");
 }
 
-/// Pairs of accounts that may not be overdrawn together, with concurrent withdrawals.
+/// Runs concurrent withdrawals from pairs of accounts whose combined balance must not become negative.
 fn no_pair_is_overdrawn_when_serializable(world: &World) {
     let mut client = world.counters("pairs", 10, 100);
     let (done, refused) = (AtomicI64::new(0), AtomicI64::new(0));
@@ -249,9 +249,9 @@ fn no_pair_is_overdrawn_when_serializable(world: &World) {
                     let step = |client: &mut Client| -> Result<bool, Error> {
                         client.query("BEGIN ISOLATION LEVEL SERIALIZABLE")?;
                         let reply = client.query(&format!("SELECT sum(v) FROM pairs WHERE id IN ({both})"))?;
-                        let sum: i64 = reply.scalar().and_then(|t| t.parse().ok()).expect("a sum");
+                        let sum: i64 = reply.scalar().and_then(|t| t.parse().ok()).expect("result should be a sum");
                         assert!(sum >= 0, "pair {pair} is overdrawn");
-                        // Deposits keep it going.
+                        // Deposit when funds are low, so that withdrawals can continue.
                         let change = if sum < amount { 150 } else { -amount };
                         client.query(&format!("UPDATE pairs SET v = v + {change} WHERE id = {from}"))?;
                         client.query("COMMIT")?;
@@ -270,13 +270,15 @@ fn no_pair_is_overdrawn_when_serializable(world: &World) {
         }
     });
     let (done, refused) = (done.load(Ordering::Relaxed), refused.load(Ordering::Relaxed));
-    println!("{done} withdrawals, {refused} refused");
-    let reply = client.query("SELECT (id - 1) / 2, sum(v) FROM pairs GROUP BY 1 HAVING sum(v) < 0").expect("the pairs");
+    println!("{done} withdrawals, {refused} aborted");
+    let reply = client
+        .query("SELECT (id - 1) / 2, sum(v) FROM pairs GROUP BY 1 HAVING sum(v) < 0")
+        .expect("query should succeed");
     assert!(reply.rows.is_empty(), "overdrawn: {:?}", reply.rows);
-    assert!(done > 20, "hardly any load");
+    assert!(done > 20, "too few transactions committed");
 }
 
-fn a_deadlock_ends(world: &World) {
+fn deadlock_aborts_one_transaction(world: &World) {
     let mut a = world.counters("crossed", 2, 0);
     let mut b = world.connect();
     run(&mut a, "BEGIN");
@@ -288,9 +290,12 @@ fn a_deadlock_ends(world: &World) {
             scope.spawn(|| attempt(&mut a, "UPDATE crossed SET v = 1 WHERE id = 2") && attempt(&mut a, "COMMIT"));
         std::thread::sleep(Duration::from_millis(200));
         let own = attempt(&mut b, "UPDATE crossed SET v = 2 WHERE id = 1") && attempt(&mut b, "COMMIT");
-        [own, other.join().expect("no panic")]
+        [own, other.join().expect("thread should not panic")]
     });
-    assert!(finished == [true, false] || finished == [false, true], "one gives way, the other goes on: {finished:?}");
+    assert!(
+        finished == [true, false] || finished == [false, true],
+        "exactly one transaction should commit: {finished:?}"
+    );
 }
 
 fn locks_wait_and_time_out(world: &World) {
@@ -300,9 +305,9 @@ fn locks_wait_and_time_out(world: &World) {
     run(&mut a, "UPDATE locked SET v = v + 1 WHERE id = 1");
     run(&mut b, "SET lock_timeout = '300ms'");
     let began = Instant::now();
-    let refusal = b.query("UPDATE locked SET v = v + 1 WHERE id = 1").expect_err("the row is locked");
+    let refusal = b.query("UPDATE locked SET v = v + 1 WHERE id = 1").expect_err("row should be locked");
     assert_eq!(refusal.sqlstate(), Some("55P03"), "{refusal}");
-    assert!(began.elapsed() >= Duration::from_millis(250), "it did not wait");
+    assert!(began.elapsed() >= Duration::from_millis(250), "the statement did not wait for the lock");
     // Other rows are not locked, and readers never wait.
     run(&mut b, "UPDATE locked SET v = v + 1 WHERE id = 2");
     assert_eq!(number(&mut b, "SELECT v FROM locked WHERE id = 1"), 0);
@@ -311,29 +316,29 @@ fn locks_wait_and_time_out(world: &World) {
         let waiting = scope.spawn(|| run(&mut b, "UPDATE locked SET v = v * 10 WHERE id = 1"));
         std::thread::sleep(Duration::from_millis(200));
         run(&mut a, "COMMIT");
-        waiting.join().expect("it goes on when the lock is free");
+        waiting.join().expect("UPDATE should proceed once the lock is released");
     });
-    assert_eq!(number(&mut a, "SELECT v FROM locked WHERE id = 1"), 10, "on the committed value");
-    // A row that is inserted twice: the second waits for the first one's end.
+    assert_eq!(number(&mut a, "SELECT v FROM locked WHERE id = 1"), 10, "UPDATE should use the committed value");
+    // When two transactions insert the same key, the second waits for the first to finish.
     run(&mut a, "BEGIN");
     run(&mut a, "INSERT INTO locked VALUES (3, 1)");
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| b.query("INSERT INTO locked VALUES (3, 2)"));
         std::thread::sleep(Duration::from_millis(200));
         run(&mut a, "COMMIT");
-        let refusal = waiting.join().expect("no panic").expect_err("a duplicate");
+        let refusal = waiting.join().expect("thread should not panic").expect_err("duplicate key should be rejected");
         assert_eq!(refusal.sqlstate(), Some("23505"), "{refusal}");
     });
-    // SELECT FOR UPDATE locks, too.
+    // SELECT FOR UPDATE also locks the row.
     run(&mut a, "BEGIN");
     run(&mut a, "SELECT v FROM locked WHERE id = 1 FOR UPDATE");
     run(&mut b, "SET lock_timeout = '200ms'");
-    let refusal = b.query("UPDATE locked SET v = 0 WHERE id = 1").expect_err("the row is locked");
+    let refusal = b.query("UPDATE locked SET v = 0 WHERE id = 1").expect_err("row should be locked");
     assert_eq!(refusal.sqlstate(), Some("55P03"), "{refusal}");
     run(&mut a, "ROLLBACK");
 }
 
-fn a_unique_value_is_given_once(world: &World) {
+fn concurrent_inserts_respect_unique_constraint(world: &World) {
     let mut client = world.connect();
     run(&mut client, &format!("CREATE TABLE names (id int PRIMARY KEY, name text UNIQUE) {}", world.spread));
     let won = AtomicI64::new(0);
@@ -348,7 +353,7 @@ fn a_unique_value_is_given_once(world: &World) {
                         Ok(_) => _ = won.fetch_add(1, Ordering::Relaxed),
                         Err(e) => assert!(
                             e.sqlstate().is_some_and(|s| s == "23505" || is_transient(s)),
-                            "a duplicate, or a conflict: {e}"
+                            "expected a duplicate key or serialization error: {e}"
                         ),
                     }
                 }
@@ -386,7 +391,7 @@ macro_rules! on_both {
             })*
         }
 
-        mod atoll_keeping_answers {
+        mod atoll_with_result_cache {
             $(#[test]
             fn $name() {
                 super::on_sites_of(&super::Atoll::start().with_setting("SET atoll.cache_ttl = '10min'"), super::$name);
@@ -398,12 +403,12 @@ macro_rules! on_both {
 on_both!(
     every_snapshot_has_the_same_total,
     increments_are_not_lost,
-    a_lost_update_is_refused_at_repeatable_read,
-    reads_repeat_as_the_level_says,
-    write_skew_is_refused_when_serializable,
+    repeatable_read_prevents_lost_update,
+    read_repeatability_matches_isolation_level,
+    serializable_prevents_write_skew,
     predicates_are_protected_when_serializable,
     no_pair_is_overdrawn_when_serializable,
-    a_deadlock_ends,
+    deadlock_aborts_one_transaction,
     locks_wait_and_time_out,
-    a_unique_value_is_given_once,
+    concurrent_inserts_respect_unique_constraint,
 );

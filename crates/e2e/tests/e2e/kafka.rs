@@ -1,6 +1,7 @@
-//! Topics at Kafka, with librdkafka's mock cluster for brokers: it speaks the protocol over sockets, and keeps 5 MB of each partition.
+//! Tests for topics stored in Kafka. The brokers are librdkafka's mock cluster, which implements the protocol over
+//! sockets and retains 5 MB per partition.
 //!
-//! `ATOLL_KAFKA_CRASHES` is how often something dies in the last test; 35,000 events come each time.
+//! `ATOLL_KAFKA_CRASHES` sets the number of crashes in the last test. Each round sends 35,000 events.
 
 use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::mariadb::MariaDb;
@@ -18,10 +19,10 @@ const STATE: &str = "SELECT waiting, rejected, last_error FROM atoll.consumers";
 type Kafka = MockCluster<'static, DefaultProducerContext>;
 type Producer = ThreadedProducer<DefaultProducerContext>;
 
-/// A broker with the topic `events`, which is the site `bus` of a server.
+/// Starts a broker with the topic `events`, and a server that has this broker as the site `bus`.
 fn start(partitions: i32) -> (Kafka, Atoll, Client) {
-    let kafka = MockCluster::new(1).expect("a mock cluster");
-    kafka.create_topic("events", partitions, 1).expect("a topic");
+    let kafka = MockCluster::new(1).expect("mock cluster should start");
+    kafka.create_topic("events", partitions, 1).expect("should create the topic");
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE bus ENGINE kafka OPTIONS (url 'kafka://{}')", kafka.bootstrap_servers()));
@@ -39,16 +40,16 @@ fn producer(kafka: &Kafka, (name, value): (&str, &str)) -> Producer {
         .set("bootstrap.servers", kafka.bootstrap_servers())
         .set(name, value)
         .create()
-        .expect("a producer")
+        .expect("should create the producer")
 }
 
 fn send(producer: &Producer, values: impl IntoIterator<Item = impl AsRef<[u8]>>) {
     for value in values {
         let value = value.as_ref();
         let record = BaseRecord::to("events").key(&value[..value.len().min(16)]).payload(value);
-        producer.send(record).map_err(|(error, _)| error).expect("room in the queue");
+        producer.send(record).map_err(|(error, _)| error).expect("producer queue should have room");
     }
-    producer.flush(PATIENCE).expect("they are delivered");
+    producer.flush(PATIENCE).expect("records should be delivered");
 }
 
 fn number(n: impl std::fmt::Display) -> String {
@@ -151,7 +152,7 @@ fn bad_records_are_set_aside_and_tried_again() {
     becomes(&mut client, STATE, &["0,5,-"]);
     run(&mut client, "ALTER CONSUMER c RESTART");
     becomes(&mut client, "SELECT count(*) FROM done", &["8"]);
-    // Behind the end, the way on is no way back.
+    // After a seek past the end, the error suggests the end offset, so that no record is processed again.
     run(&mut client, "ALTER CONSUMER c SEEK PARTITION 0 TO 999");
     becomes(&mut client, "SELECT last_error LIKE '%PARTITION 0 TO 9' FROM atoll.consumers", &["t"]);
     assert_eq!(refused(&mut client, "ALTER CONSUMER c SEEK PARTITION 1 TO 0").0, "42704");
@@ -168,7 +169,7 @@ fn a_gap_stops_the_consumer_until_it_is_told_to_go_on() {
     becomes(&mut client, "SELECT n FROM done", &["1"]);
     atoll.kill();
     send(&producer(&kafka, ("acks", "all")), (2..=20).map(|n| number(n) + &" ".repeat(600_000)));
-    atoll.restart().expect("it starts again");
+    atoll.restart().expect("server should restart");
     let mut client = connect(&atoll);
     becomes(&mut client, "SELECT last_error LIKE '%has lost records%' FROM atoll.consumers", &["t"]);
     assert_eq!(rows(&mut client, "SELECT n FROM done"), ["1"]);
@@ -184,17 +185,17 @@ fn a_recreated_topic_stops_the_consumer_and_the_hint_reads_it_from_the_start() {
     consume_numbers(&mut client);
     run(&mut client, "INSERT INTO events VALUES (1), (2), (3)");
     becomes(&mut client, "SELECT count(*) FROM done", &["3"]);
-    // The mock cannot delete a topic, so a second cluster has the new one.
-    let new: Kafka = MockCluster::new(1).expect("a mock cluster");
-    new.create_topic("events", 1, 1).expect("a topic");
+    // The mock cannot delete a topic, so a second cluster provides the recreated topic.
+    let new: Kafka = MockCluster::new(1).expect("mock cluster should start");
+    new.create_topic("events", 1, 1).expect("should create the topic");
     let producer = producer(&new, ("acks", "all"));
     send(&producer, [number(4)]);
     run(&mut client, &format!("ALTER SITE bus OPTIONS (SET url 'kafka://{}')", new.bootstrap_servers()));
     becomes(&mut client, "SELECT last_error LIKE '%recreated%' FROM atoll.consumers", &["t"]);
-    // It stays stopped when the new topic grows beyond its offset.
+    // The consumer stays stopped even after the new topic grows past its offset.
     send(&producer, (5..=8).map(number));
     becomes(&mut client, "SELECT last_error LIKE '%offsets 0 to 5%' FROM atoll.consumers", &["t"]);
-    let hint = rows(&mut client, "SELECT split_part(last_error, 'has now: ', 2) FROM atoll.consumers");
+    let hint = rows(&mut client, "SELECT split_part(last_error, 'current records, run: ', 2) FROM atoll.consumers");
     assert_eq!(hint, ["ALTER CONSUMER c SEEK PARTITION 0 TO 0"]);
     run(&mut client, &hint[0]);
     becomes(&mut client, "SELECT count(*), sum(n) FROM done", &["8,36"]);
@@ -220,12 +221,12 @@ fn dead_letters_keep_their_keys() {
     run(&mut client, "CREATE TOPIC events (a text, b text, n int) PARTITION BY HASH (b, a) TABLESPACE bus");
     run(&mut client, "CREATE TABLE done (n int NOT NULL)");
     run(&mut client, "CREATE CONSUMER c ON events AS INSERT INTO done SELECT n FROM events");
-    // The key has the topic's column order, not that of PARTITION BY.
+    // The key uses the topic's column order, not the order in PARTITION BY.
     run(&mut client, "INSERT INTO events VALUES ('x', 'y', NULL)");
     let producer = producer(&kafka, ("acks", "all"));
     let tombstone = BaseRecord::<str, str>::to("events").key("gone");
-    producer.send(tombstone).map_err(|(error, _)| error).expect("room in the queue");
-    producer.flush(PATIENCE).expect("it is delivered");
+    producer.send(tombstone).map_err(|(error, _)| error).expect("producer queue should have room");
+    producer.flush(PATIENCE).expect("record should be delivered");
     let rejected = "SELECT record_key, reason LIKE '%tombstone%\"gone\"%', retry FROM atoll.rejected_c \
                     ORDER BY record_offset";
     let expected = ["\\x782c79,f,f", "\\x676f6e65,t,f"];
@@ -238,17 +239,17 @@ fn dead_letters_keep_their_keys() {
 fn a_broker_that_is_down_and_a_topic_that_is_gone_are_told() {
     let (kafka, mut atoll, mut client) = start(1);
     consume_numbers(&mut client);
-    kafka.broker_down(1).expect("it is there");
-    atoll.restart().expect("it starts without its broker");
+    kafka.broker_down(1).expect("broker should exist");
+    atoll.restart().expect("server should start without its broker");
     let mut client = connect(&atoll);
     let (sqlstate, message) = refused(&mut client, "INSERT INTO events VALUES (1)");
     assert!(sqlstate == "08006" && message.contains("\"bus\""), "{sqlstate} {message}");
     becomes(&mut client, "SELECT last_error LIKE '%site \"bus\"%' FROM atoll.consumers", &["t"]);
-    kafka.topic_error("events", RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).expect("it is there");
-    kafka.broker_up(1).expect("it is there");
+    kafka.topic_error("events", RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).expect("topic should exist");
+    kafka.broker_up(1).expect("broker should exist");
     becomes(&mut client, "SELECT last_error FROM atoll.consumers", &["site \"bus\" has no topic \"events\""]);
     assert_eq!(refused(&mut client, "INSERT INTO events VALUES (2)").0, "42704");
-    kafka.topic_error("events", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).expect("it is there");
+    kafka.topic_error("events", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).expect("topic should exist");
     run(&mut client, "INSERT INTO events VALUES (3)");
     becomes(&mut client, "SELECT n FROM done", &["3"]);
     becomes(&mut client, STATE, &["0,0,-"]);
@@ -261,7 +262,7 @@ fn events_are_sent_again_as_soon_as_the_broker_is_back() {
     for n in 1..=4 {
         run(&mut client, &format!("INSERT INTO events VALUES ({n})"));
         becomes(&mut client, "SELECT count(*) FROM done", &[&n.to_string()]);
-        kafka.broker_down(1).and_then(|()| kafka.broker_up(1)).expect("it is there");
+        kafka.broker_down(1).and_then(|()| kafka.broker_up(1)).expect("broker should exist");
     }
 }
 
@@ -270,12 +271,12 @@ fn each_record_counts_once_over_crashes_of_everything() {
     const EACH: u64 = 35_000;
     let crashes = std::env::var("ATOLL_KAFKA_CRASHES").ok().and_then(|n| n.parse().ok()).unwrap_or(6);
     let (kafka, mut atoll, mut client) = start(16);
-    let (postgres, mut mariadb) = (PostgreSql::start(), MariaDb::start(&[]).expect("a private MariaDB"));
-    let database = mariadb.fresh_database().expect("a database");
+    let (postgres, mut mariadb) = (PostgreSql::start(), MariaDb::start(&[]).expect("MariaDB should start"));
+    let database = mariadb.fresh_database().expect("should create a database");
     run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url()));
     run(&mut client, &format!("CREATE SITE maria ENGINE mysql OPTIONS (url '{database}')"));
     run(&mut client, "CREATE TOPIC events (n bigint) TABLESPACE bus");
-    // Without a key, so that what comes twice is there twice.
+    // The table has no key, so a record that is processed twice leaves a duplicate row.
     run(
         &mut client,
         "CREATE TABLE done (n bigint) PARTITION BY HASH (n) WITH (fragments = 3, sites = 'main, pg, maria')",
@@ -286,16 +287,16 @@ fn each_record_counts_once_over_crashes_of_everything() {
         let before = rows(&mut client, offsets).remove(0);
         let producer = producer(&kafka, ("enable.idempotence", "true"));
         send(&producer, (round * EACH..(round + 1) * EACH).map(number));
-        // While it is at work.
+        // Wait until the consumer is processing this round's records.
         becomes(&mut client, &format!("SELECT ({offsets}) > {before}"), &["t"]);
         std::thread::sleep(Duration::from_millis(round * 13 % 40));
         match round % 3 {
-            0 => atoll.restart().expect("it starts again"),
+            0 => atoll.restart().expect("Atoll should restart"),
             1 => {
                 mariadb.crash();
-                mariadb.start_again().expect("it starts again");
+                mariadb.start_again().expect("MariaDB should restart");
             }
-            _ => kafka.broker_down(1).and_then(|()| kafka.broker_up(1)).expect("it is there"),
+            _ => kafka.broker_down(1).and_then(|()| kafka.broker_up(1)).expect("broker should exist"),
         }
         client = connect(&atoll);
     }

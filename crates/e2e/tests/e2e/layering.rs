@@ -1,7 +1,8 @@
-//! The directions between the crates, and the versions that may be in the tree only once, read from `cargo metadata`.
+//! Checks the dependency directions between crates, and that certain dependencies appear in only one version, using
+//! `cargo metadata`.
 //!
-//! The tables below are the law; `ARCHITECTURE.md` says why. A dependency that a table does not name fails, and so does a line of a
-//! table that nothing uses any more, so that they cannot grow stale. What a crate needs for its tests alone is free.
+//! The tables below are authoritative, and `ARCHITECTURE.md` gives the reasons. The tests fail for an unlisted
+//! dependency and also for an unused entry, so the tables cannot become stale. Dev-dependencies are not restricted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,7 +14,7 @@ use serde_json::Value;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
-/// Which of our crates each one may use, directly.
+/// The workspace crates on which each crate may depend directly.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("atoll-macros", &[]),
     ("atoll-model", &[]),
@@ -61,11 +62,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("atoll-client", &["atoll-model"]),
-    // A black box: it can find out what a user could find out.
+    // The black-box tests can only observe what a user can.
     ("atoll-e2e", &["atoll-http"]),
 ];
 
-/// Heavy dependencies, and the only crates of ours that may have them, through whatever path.
+/// Heavy dependencies, each with the workspace crates that may depend on it directly or transitively.
 const CONFINED: &[(&str, &[&str])] = &[
     ("datafusion", &["atoll-query"]),
     ("sqlparser", &["atoll-query"]),
@@ -86,7 +87,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("redis", &["atoll-adapters"]),
     ("mysql_async", &["atoll-adapters"]),
     ("tokio-postgres", &["atoll-adapters", "atoll-client", "atoll-cli", "atoll-bench"]),
-    // openraft has its options from it.
+    // openraft uses clap for its configuration.
     ("clap", &["atoll-peers", "atoll-bench"]),
     ("tpchgen", &["atoll-bench"]),
     ("arrow-cast", &["atoll-front", "atoll-query"]),
@@ -120,16 +121,16 @@ const TOP_LAYER: &[&str] = &["atoll-server", "atoll-tools", "atoll"];
 /// The crates whose top-level modules must not import each other in a cycle.
 const ACYCLIC: &[&str] = &["node"];
 
-/// Families of crates of which the tree has one version: their types cross the borders between crates.
+/// Crate families that must appear in only one version, because their types cross crate boundaries.
 const ONE_VERSION: &[&str] = &["arrow", "datafusion", "sqlparser", "tokio", "postgres-protocol", "rustls"];
 
-/// What `cargo metadata` says, as far as it matters here.
+/// The relevant parts of the output of `cargo metadata`.
 struct Tree {
-    /// Our crates: name to id.
+    /// Maps the name of each workspace crate to its package ID.
     ours: BTreeMap<String, String>,
     names: BTreeMap<String, String>,
     versions: BTreeMap<String, BTreeSet<String>>,
-    /// By id: what is built with it, leaving out what only its tests need.
+    /// Maps each package ID to its dependencies, excluding dev-dependencies.
     uses: BTreeMap<String, Vec<String>>,
 }
 
@@ -143,10 +144,10 @@ impl Tree {
             }
             Ok(output.stdout)
         };
-        // For this platform only: what others need may never have been fetched.
+        // Restrict to the host platform, because dependencies for other platforms may not have been fetched.
         let version = String::from_utf8(output(&["-vV"])?)?;
         let host =
-            version.lines().find_map(|line| line.strip_prefix("host: ")).ok_or("cargo does not tell its host")?;
+            version.lines().find_map(|line| line.strip_prefix("host: ")).ok_or("cargo -vV did not report a host")?;
         let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.toml");
         let args = ["metadata", "--format-version", "1", "--offline", "--manifest-path", manifest];
         let metadata: Value = serde_json::from_slice(&output(&[&args[..], &["--filter-platform", host]].concat())?)?;
@@ -172,13 +173,13 @@ impl Tree {
         Ok(tree)
     }
 
-    /// The crates that one of ours is built with, directly.
+    /// Returns the direct dependencies of a workspace crate.
     fn direct(&self, name: &str) -> BTreeSet<&str> {
         let uses = self.ours.get(name).and_then(|id| self.uses.get(id));
         uses.into_iter().flatten().filter_map(|id| self.names.get(id)).map(String::as_str).collect()
     }
 
-    /// The crates that one of ours is built with, through whatever path.
+    /// Returns the transitive dependencies of a workspace crate.
     fn all(&self, name: &str) -> BTreeSet<&str> {
         let mut seen: BTreeSet<&str> = BTreeSet::new();
         let mut next: Vec<&str> = self.ours.get(name).map(String::as_str).into_iter().collect();
@@ -193,7 +194,7 @@ impl Tree {
     }
 }
 
-/// Says everything that is wrong at once.
+/// Returns one error that lists all violations, if there are any.
 fn report(wrong: &[String]) -> TestResult {
     if wrong.is_empty() { Ok(()) } else { Err(wrong.join("\n").into()) }
 }
@@ -203,11 +204,11 @@ fn crates_use_only_what_lies_below_them() -> TestResult {
     let tree = Tree::read()?;
     let mut wrong = vec![];
     for name in tree.ours.keys().filter(|name| ALLOWED.iter().all(|(known, _)| known != *name)) {
-        wrong.push(format!("{name} has no line in ALLOWED"));
+        wrong.push(format!("{name} has no entry in ALLOWED"));
     }
     for (name, allowed) in ALLOWED {
         if !tree.ours.contains_key(*name) {
-            wrong.push(format!("ALLOWED names {name}, which is no crate of the workspace"));
+            wrong.push(format!("ALLOWED lists {name}, which is not a workspace crate"));
             continue;
         }
         let direct = tree.direct(name);
@@ -215,7 +216,7 @@ fn crates_use_only_what_lies_below_them() -> TestResult {
         let allowed: BTreeSet<&str> = allowed.iter().copied().collect();
         wrong.extend(ours.difference(&allowed).map(|used| format!("{name} must not depend on {used}")));
         wrong.extend(
-            allowed.difference(&ours).map(|used| format!("{name} no longer depends on {used}: take it out of ALLOWED")),
+            allowed.difference(&ours).map(|used| format!("{name} no longer depends on {used}: remove it from ALLOWED")),
         );
     }
     report(&wrong)
@@ -227,12 +228,12 @@ fn heavy_dependencies_stay_where_they_are() -> TestResult {
     let mut wrong = vec![];
     for (heavy, homes) in CONFINED {
         if !tree.versions.contains_key(*heavy) {
-            wrong.push(format!("CONFINED names {heavy}, which nothing uses"));
+            wrong.push(format!("CONFINED lists {heavy}, which is unused"));
         }
         for name in tree.ours.keys().filter(|name| !TOP_LAYER.contains(&name.as_str())) {
             match (homes.contains(&name.as_str()), tree.all(name).contains(heavy)) {
-                (false, true) => wrong.push(format!("{name} must not be built with {heavy}")),
-                (true, false) => wrong.push(format!("{name} is no longer built with {heavy}: take it out of CONFINED")),
+                (false, true) => wrong.push(format!("{name} must not depend on {heavy}, even transitively")),
+                (true, false) => wrong.push(format!("{name} no longer depends on {heavy}: remove it from CONFINED")),
                 _ => {}
             }
         }
@@ -251,13 +252,13 @@ fn shared_types_come_in_one_version() -> TestResult {
             .filter(|(name, _)| *name == family || name.strip_prefix(family).is_some_and(|rest| rest.starts_with('-')))
             .collect();
         if members.is_empty() {
-            wrong.push(format!("ONE_VERSION names {family}, which nothing uses"));
+            wrong.push(format!("ONE_VERSION lists {family}, which is unused"));
         }
         for (name, versions) in members.iter().filter(|(_, versions)| versions.len() > 1) {
             wrong.push(format!("{name} is in the tree in several versions: {versions:?}"));
         }
     }
-    // The crates of Arrow are released together, and exchange types.
+    // The crates in each of these families are released together and share types.
     for family in ["arrow", "datafusion"] {
         let versions: BTreeSet<_> = tree
             .versions
@@ -266,7 +267,7 @@ fn shared_types_come_in_one_version() -> TestResult {
             .flat_map(|(_, versions)| versions)
             .collect();
         if versions.len() != 1 {
-            wrong.push(format!("the crates of {family} are of several versions: {versions:?}"));
+            wrong.push(format!("the {family} crates have different versions: {versions:?}"));
         }
     }
     report(&wrong)

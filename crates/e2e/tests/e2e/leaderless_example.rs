@@ -1,4 +1,4 @@
-//! `examples/leaderless`, used as its README says: the lines that it prints are run as they stand.
+//! Follows the README of `examples/leaderless`. The commands that the scripts print are run verbatim.
 
 use atoll_e2e::repository;
 use atoll_e2e::server::{atoll_command, free_port};
@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-/// A script, which is ended, and ends its nodes, when it is dropped.
+/// A running script. Dropping it terminates the script, which stops its nodes.
 struct Running(Child);
 
 impl Drop for Running {
@@ -24,20 +24,20 @@ impl Drop for Running {
     }
 }
 
-/// Starts a script, and reads what it prints until it only stays up.
+/// Starts a script and reads its output until it is idle and waiting for Ctrl-C.
 fn start(script: &str, within: &Path) -> Outcome<(Running, String)> {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=30", "180"]).arg(repository().join("examples/leaderless").join(script));
     command.env("ATOLL", atoll_command()?.get_program()).env("HTTP_PORT", free_port()?.to_string());
     let mut running = Running(command.env("TMPDIR", within).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?);
     let mut printed = String::new();
-    for line in BufReader::new(running.0.stdout.take().ok_or("no output")?).lines() {
+    for line in BufReader::new(running.0.stdout.take().ok_or("stdout is not piped")?).lines() {
         printed += &(line? + "\n");
         if printed.ends_with("until Ctrl-C.\n") {
             return Ok((running, printed));
         }
     }
-    Err(format!("{script} has ended:\n{printed}").into())
+    Err(format!("{script} exited early:\n{printed}").into())
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn both_sides_of_a_cut_take_writes() -> Outcome {
     assert_eq!([salted, split, merged].map(|done| done["fragments"].as_array().map(Vec::len)), [6, 7, 6].map(Some));
 
     drop(running);
-    assert_eq!(fs::read_dir(directory.path())?.count(), 0, "all files are removed");
+    assert_eq!(fs::read_dir(directory.path())?.count(), 0, "all files should be removed");
     Ok(())
 }
 

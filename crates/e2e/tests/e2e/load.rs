@@ -1,5 +1,7 @@
-//! `atoll load` with files as people save them, against a real server: each gives the rows of the clean file, or a message
-//! that names the cause; and a load that is interrupted says what is in the table.
+//! Tests `atoll load` against a real server with files in common real-world formats.
+//!
+//! Each file must either load the same rows as the clean file, or fail with a message that names the cause. An
+//! interrupted load must report which rows are in the table.
 
 use atoll_e2e::server::{Atoll, Server, atoll_command};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -9,7 +11,7 @@ const HEADER: &str = "id,name,v";
 const ROWS: [&str; 3] = ["1,Zoë,1.5", "2,\"Smith, Jo\",", "3,€,-2"];
 
 fn load(server: &Atoll) -> Command {
-    let mut command = atoll_command().expect("the program is built");
+    let mut command = atoll_command().expect("atoll binary should be built");
     command.args(["load", "--url", &server.url()]);
     command
 }
@@ -18,20 +20,20 @@ fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// One value, of a new connection.
+/// Runs `sql` on a new connection and returns its single value.
 fn one(server: &Atoll, sql: &str) -> String {
-    let mut client = server.connect().expect("it answers");
+    let mut client = server.connect().expect("should connect");
     let answer = client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     answer.scalar().unwrap_or_default().to_owned()
 }
 
-/// The file's bytes, its name, and further flags.
+/// A variant of the test file: its description, content, file extension and extra flags.
 type Form = (&'static str, Vec<u8>, &'static str, &'static [&'static str]);
 
 fn forms() -> Vec<Form> {
     let clean = format!("{HEADER}\n{}\n", ROWS.join("\n"));
     let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-    // Commas that are data are within quotes, which no other delimiter needs.
+    // Preserve the comma inside the quoted value when replacing the delimiter.
     let delimited = |by: &str| clean.replace("Smith, Jo", "Smith@ Jo").replace(',', by).replace('@', ",");
     let trailing = |text: &str, by: &str| text.replace('\n', &format!("{by}\n"));
     let objects = "{\"id\": 1, \"name\": \"Zoë\", \"v\": 1.5},{\"id\": 2, \"name\": \"Smith, Jo\"},{\"id\": 3, \"name\": \"€\", \"v\": -2}";
@@ -41,10 +43,10 @@ fn forms() -> Vec<Form> {
         ("old Mac", clean.replace('\n', "\r").into(), "csv", &[]),
         ("Windows", clean.replace('\n', "\r\n").into(), "csv", &[]),
         ("mixed line ends", clean.replacen('\n', "\r\n", 2).into(), "csv", &[]),
-        ("UTF-8 with a mark", format!("\u{feff}{clean}").into(), "csv", &[]),
+        ("UTF-8 with a BOM", format!("\u{feff}{clean}").into(), "csv", &[]),
         ("UTF-16 LE", utf16(&format!("\u{feff}{}", delimited("\t")), u16::to_le_bytes), "txt", &[]),
         ("UTF-16 BE", utf16(&format!("\u{feff}{clean}"), u16::to_be_bytes), "csv", &[]),
-        ("UTF-16 without a mark", utf16(&clean, u16::to_le_bytes), "csv", &[]),
+        ("UTF-16 without a BOM", utf16(&clean, u16::to_le_bytes), "csv", &[]),
         ("semicolons", delimited(";").into(), "csv", &[]),
         ("tabs", delimited("\t").into(), "csv", &[]),
         ("sep= line", format!("sep=;\r\n{}", delimited(";")).into(), "csv", &[]),
@@ -68,12 +70,12 @@ fn forms() -> Vec<Form> {
 fn every_form_of_a_file_gives_the_rows_of_the_clean_one() {
     let server = Atoll::start();
     one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     for (form, bytes, extension, flags) in forms() {
         let file = directory.path().join(format!("people.{extension}"));
-        std::fs::write(&file, bytes).expect("a file");
+        std::fs::write(&file, bytes).expect("should write the file");
         one(&server, "TRUNCATE people");
-        let output = load(&server).arg("people").arg(&file).args(flags).output().expect("it runs");
+        let output = load(&server).arg("people").arg(&file).args(flags).output().expect("command should run");
         assert!(output.status.success(), "{form}: {}", text(&output));
         let rows = one(
             &server,
@@ -87,7 +89,7 @@ fn every_form_of_a_file_gives_the_rows_of_the_clean_one() {
 fn what_cannot_be_read_is_named() {
     let server = Atoll::start();
     one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     for (name, bytes, flags, cause) in [
         ("delimiter.csv", &b"id/name\n1/a\n"[..], &[][..], "--delimiter"),
         ("unnamed.csv", b"1;a;2\n", &["--no-header"], "--delimiter ';'"),
@@ -95,20 +97,20 @@ fn what_cannot_be_read_is_named() {
         ("utf8.csv", b"id,name\n1,Zo\xc3\xab\n", &["--encoding", "windows-1252"], "without --encoding"),
         ("title.csv", b"Name,Sales\nid,name\n1,a\n", &["--ignore-extra"], "--skip-lines 1"),
         ("book.csv", b"PK\x03\x04\x14\0", &[], "Excel"),
-        ("cut.json", b"[{\"id\": 1}, {\"id\": 2", &[], "cut off"),
+        ("cut.json", b"[{\"id\": 1}, {\"id\": 2", &[], "truncated"),
         ("nan.csv", b"id,v\n1,NaN\n", &[], "NaN"),
     ] {
         let file = directory.path().join(name);
-        std::fs::write(&file, bytes).expect("a file");
-        let output = load(&server).arg("people").arg(&file).args(flags).output().expect("it runs");
+        std::fs::write(&file, bytes).expect("should write the file");
+        let output = load(&server).arg("people").arg(&file).args(flags).output().expect("command should run");
         assert_eq!(output.status.code(), Some(1), "{name}: {}", text(&output));
         assert!(text(&output).contains(cause), "{name}: {}", text(&output));
     }
-    // What is before the cut is in the table, and the message says so.
+    // The rows before the point where `cut.json` is truncated were loaded.
     assert_eq!(one(&server, "SELECT string_agg(id::text, ' ') FROM people"), "1");
 }
 
-/// The rows of `people`, as the clean file gives them.
+/// The expected rows of `people` after a successful load.
 const PEOPLE: &str = "1/Zoë/1234.5 2/€/-";
 
 fn people(server: &Atoll) -> String {
@@ -117,11 +119,12 @@ fn people(server: &Atoll) -> String {
 
 /// Empties `people` and loads `content` into it. Returns whether the load succeeded, and its output.
 fn reload(server: &Atoll, format: &str, content: &[u8], flags: &str) -> (bool, String) {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join(format!("people.{format}"));
-    std::fs::write(&file, content).expect("a file");
+    std::fs::write(&file, content).expect("should write the file");
     one(server, "DELETE FROM people");
-    let output = load(server).arg("people").arg(&file).args(flags.split_whitespace()).output().expect("it runs");
+    let output =
+        load(server).arg("people").arg(&file).args(flags.split_whitespace()).output().expect("command should run");
     (output.status.success(), text(&output))
 }
 
@@ -169,7 +172,7 @@ fn unambiguous_values_need_no_flag() {
         assert!(succeeded, "{content}: {output}");
         assert_eq!(people(&server), PEOPLE, "{content}");
     }
-    // Blanks in text may be data, so they are kept.
+    // Spaces in text may be significant, so they are preserved.
     let (succeeded, output) = reload(&server, "csv", b"id, name, v\n1, a, 2.5\n", "");
     assert!(succeeded && output.contains("--trim"), "{output}");
     assert_eq!(people(&server), "1/ a/2.5");
@@ -179,14 +182,14 @@ fn unambiguous_values_need_no_flag() {
 fn the_reject_file_has_the_rows_before_conversion() {
     let server = Atoll::start();
     one(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric CHECK (v > 0))");
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join("people.csv");
-    std::fs::write(&file, "id;name;v\n1;a;-1\n2;b;2,5\n3;c;-3,5\n4;d;1.234\n5,5;e;5\n").expect("a file");
+    std::fs::write(&file, "id;name;v\n1;a;-1\n2;b;2,5\n3;c;-3,5\n4;d;1.234\n5,5;e;5\n").expect("should write the file");
     let flags = ["--decimal", ",", "--max-errors", "4", "people"];
-    let output = load(&server).args(flags).arg(&file).output().expect("it runs");
+    let output = load(&server).args(flags).arg(&file).output().expect("command should run");
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(people(&server), "2/b/2.5");
-    let rejects = std::fs::read_to_string(directory.path().join("people.csv.rej")).expect("the reject file");
+    let rejects = std::fs::read_to_string(directory.path().join("people.csv.rej")).expect("reject file should exist");
     for (start, row) in
         [("2,23514,", "1;a;-1"), ("4,23514,", "3;c;-3,5"), ("5,22P02,", "4;d;1.234"), ("6,22P02,", "5,5;e;5")]
     {
@@ -194,46 +197,48 @@ fn the_reject_file_has_the_rows_before_conversion() {
     }
 }
 
-/// Atoll's numeric has no NaN and no infinities: such a row is one of the bad ones.
+/// Atoll's `numeric` supports neither NaN nor infinity, so rows with these values are rejected.
 #[test]
 fn a_number_that_the_table_cannot_hold_is_a_bad_row() {
     let server = Atoll::start();
     one(&server, "CREATE TABLE m (id int PRIMARY KEY, v numeric, d float8)");
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join("m.csv");
-    std::fs::write(&file, "id,v,d\n1,1,NaN\n2,NaN,1\n3,3,3\n4,-Infinity,1\n5,5,Infinity\n").expect("a file");
-    let output = load(&server).args(["--max-errors", "2", "m"]).arg(&file).output().expect("it runs");
+    std::fs::write(&file, "id,v,d\n1,1,NaN\n2,NaN,1\n3,3,3\n4,-Infinity,1\n5,5,Infinity\n")
+        .expect("should write the file");
+    let output = load(&server).args(["--max-errors", "2", "m"]).arg(&file).output().expect("command should run");
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(one(&server, "SELECT string_agg(id::text, ' ' ORDER BY id) FROM m"), "1 3 5");
-    let rejects = std::fs::read_to_string(directory.path().join("m.csv.rej")).expect("the reject file");
+    let rejects = std::fs::read_to_string(directory.path().join("m.csv.rej")).expect("reject file should exist");
     let rows: Vec<&str> = rejects.lines().skip(1).filter_map(|line| line.split(',').next()).collect();
     assert_eq!(rows, ["3", "5"], "{rejects}");
 }
 
-/// A load that reads rows as they are written to it, ten in a transaction.
+/// Starts a load that reads from stdin and commits every ten rows.
 fn begin(server: &Atoll) -> Child {
     let mut command = load(server);
     command.args(["--batch-rows", "10", "--no-header", "--columns", "id,name", "people", "-"]);
-    command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts")
+    command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("command should start")
 }
 
-/// Interrupts a load that waits for more input: once and ends the input, or twice.
+/// Interrupts a load that is waiting for input, either once and then closing the input, or twice. Returns its remaining
+/// output.
 fn interrupted(server: &Atoll, times: usize) -> String {
     one(server, "TRUNCATE people");
     let mut child = begin(server);
-    let mut input = child.stdin.take().expect("a pipe");
-    // More than what a file is judged by.
+    let mut input = child.stdin.take().expect("stdin should be piped");
+    // Send more data than the loader samples to detect the format.
     let rows: String = (1..=20_005).map(|id| format!("{id},name\n")).collect();
-    input.write_all(rows.as_bytes()).expect("it reads");
+    input.write_all(rows.as_bytes()).expect("should write to stdin");
     while one(server, "SELECT count(*) >= 100 FROM people") != "t" {}
-    let mut said = BufReader::new(child.stderr.take().expect("a pipe"));
+    let mut said = BufReader::new(child.stderr.take().expect("stderr should be piped"));
     let id = child.id().to_string();
     let interrupt = || assert!(Command::new("kill").args(["-INT", &id]).status().is_ok_and(|s| s.success()));
     interrupt();
     let mut line = String::new();
     while !line.contains("once more") {
         line.clear();
-        assert!(said.read_line(&mut line).expect("text") > 0, "it says that it stops");
+        assert!(said.read_line(&mut line).expect("text") > 0, "load should report that it is stopping");
     }
     if times == 2 {
         interrupt();
@@ -242,7 +247,7 @@ fn interrupted(server: &Atoll, times: usize) -> String {
     }
     let mut rest = String::new();
     said.read_to_string(&mut rest).expect("text");
-    assert_eq!(child.wait().expect("it ends").code(), Some(1), "{rest}");
+    assert_eq!(child.wait().expect("load should exit").code(), Some(1), "{rest}");
     rest
 }
 
@@ -253,14 +258,20 @@ fn an_interrupted_load_says_what_is_in_the_table() {
     for times in [1, 2] {
         let said = interrupted(&server, times);
         let number = |before: &str| {
-            let after = said.split_once(before).unwrap_or_else(|| panic!("{before} in {said}")).1;
-            after.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default().parse::<u64>().expect("a number")
+            let after = said.split_once(before).unwrap_or_else(|| panic!("\"{before}\" is missing from {said}")).1;
+            after
+                .split(|c: char| !c.is_ascii_digit())
+                .next()
+                .unwrap_or_default()
+                .parse::<u64>()
+                .expect("should be a number")
         };
         let next = number("continue with --from-line ");
         assert_eq!(next, number("nothing from line "), "{said}");
-        // Rows that may or may not be there are named; all others before that line are.
-        let missing =
-            one(&server, &format!("SELECT {next} - 1 - count(*) FROM people")).parse::<u64>().expect("a number");
+        // The message lists any rows whose outcome is unknown. All other rows before that line are in the table.
+        let missing = one(&server, &format!("SELECT {next} - 1 - count(*) FROM people"))
+            .parse::<u64>()
+            .expect("should be a number");
         assert_eq!(one(&server, &format!("SELECT count(*) FROM people WHERE id >= {next}")), "0", "{said}");
         assert!(missing == 0 || said.contains("may or may not be"), "{missing} missing: {said}");
         assert!(times == 2 || missing == 0, "{said}");
@@ -274,18 +285,19 @@ fn a_directory_has_a_file_for_each_table() {
         &server,
         "CREATE TABLE zones (id int PRIMARY KEY); CREATE TABLE areas (id int PRIMARY KEY, zone int REFERENCES zones)",
     );
-    let directory = tempfile::tempdir().expect("a directory");
-    let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).expect("a file");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
+    let write =
+        |name: &str, text: &str| std::fs::write(directory.path().join(name), text).expect("should write the file");
     write("areas.csv", "id,zone\n1,7\n");
     write("Zones.1.csv", "id\n7\n");
     write("zones.2.json", "{\"id\": 8}\n");
     write("zones.2.json.rej", "nonsense");
-    let run = || load(&server).arg("--dir").arg(directory.path()).output().expect("it runs");
+    let run = || load(&server).arg("--dir").arg(directory.path()).output().expect("command should run");
     write("notes.csv", "id\n1\n");
     let output = run();
-    assert!(!output.status.success() && text(&output).contains("no table notes"), "{}", text(&output));
+    assert!(!output.status.success() && text(&output).contains("table notes does not exist"), "{}", text(&output));
     assert_eq!(one(&server, "SELECT count(*) FROM zones"), "0");
-    std::fs::remove_file(directory.path().join("notes.csv")).expect("it is there");
+    std::fs::remove_file(directory.path().join("notes.csv")).expect("should remove the file");
     let output = run();
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(one(&server, "SELECT count(*) || '/' || (SELECT count(*) FROM areas) FROM zones"), "2/1");
@@ -295,7 +307,7 @@ fn a_directory_has_a_file_for_each_table() {
 fn ambiguous_dates_get_a_warning_unless_their_order_is_given() {
     let server = Atoll::start();
     one(&server, "CREATE TABLE births (id int PRIMARY KEY, born date)");
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     let cases: [(&str, &str, &[&str], &str, bool); 6] = [
         ("csv", "id;born\n1;02.01.2001\n", &[], "2001-02-01", true),
         ("json", "{\"id\": 1, \"born\": \"02/01/2001\"}\n", &[], "2001-02-01", true),
@@ -306,9 +318,9 @@ fn ambiguous_dates_get_a_warning_unless_their_order_is_given() {
     ];
     for (extension, content, flags, born, warns) in cases {
         let file = directory.path().join(format!("births.{extension}"));
-        std::fs::write(&file, content).expect("a file");
+        std::fs::write(&file, content).expect("should write the file");
         one(&server, "TRUNCATE births");
-        let output = load(&server).arg("births").arg(&file).args(flags).output().expect("the program runs");
+        let output = load(&server).arg("births").arg(&file).args(flags).output().expect("command should run");
         assert!(output.status.success(), "{content:?} {flags:?}: {}", text(&output));
         assert_eq!(text(&output).contains("--date-order"), warns, "{content:?} {flags:?}: {}", text(&output));
         assert_eq!(one(&server, "SELECT born FROM births WHERE id = 1"), born, "{content:?} {flags:?}");

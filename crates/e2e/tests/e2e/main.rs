@@ -1,4 +1,4 @@
-//! The black-box tests, as one program: each would be linked by itself otherwise.
+//! The black-box tests. They form a single test binary to avoid linking each file separately.
 
 mod activity;
 mod application;

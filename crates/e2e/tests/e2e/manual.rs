@@ -1,4 +1,4 @@
-//! What the binary says about itself: its version, shell completions and man pages.
+//! Tests for the binary's version output, shell completions and man pages.
 
 use atoll_e2e::server::atoll_command;
 use std::fs;
@@ -12,7 +12,7 @@ fn stdout(command: &mut Command) -> TestResult<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// The subcommands that `--help` lists.
+/// Returns the subcommands that `--help` lists.
 fn subcommands() -> TestResult<Vec<String>> {
     let help = stdout(atoll_command()?.arg("--help"))?;
     let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());

@@ -1,4 +1,5 @@
-//! The default memory sizes follow the available memory, and a server reports the sizes that it uses.
+//! Tests that the default memory sizes are derived from the available memory, and that a server reports the sizes in
+//! use.
 
 use atoll_e2e::server::{Atoll, atoll_command};
 

@@ -1,4 +1,6 @@
-//! What `monitoring/` asks for is there: a loaded server is scraped by Prometheus, and each expression of the dashboard and of the alerts has an answer.
+//! Tests for the files in `monitoring/` and the metrics that they use.
+//!
+//! Prometheus scrapes a server under load, and every dashboard and alert expression must return data.
 
 use atoll_e2e::asking::{connect, run};
 use atoll_e2e::cluster::Cluster;
@@ -23,13 +25,13 @@ impl Drop for Prometheus {
     }
 }
 
-/// What stands behind a name, each on a line of its own.
+/// Returns the value from each line of `text` that starts with the key `name`.
 fn expressions(text: &str, name: &str) -> Vec<String> {
     let found = text.lines().filter_map(|line| line.trim().strip_prefix(name));
     found.map(|rest| rest.trim().trim_end_matches(',').trim_matches('"').replace("\\\"", "\"")).collect()
 }
 
-/// An alert's condition without what makes it one, as all is well: its comparison, and labels that only trouble has.
+/// Strips the comparison and label filters from an alert condition, so that it returns data on a healthy server.
 fn calm(condition: &str) -> String {
     let measured = condition.rsplit_once(['>', '=']).map_or(condition, |(measured, _)| measured);
     let (mut out, mut depth) = (String::new(), 0);
@@ -43,7 +45,7 @@ fn calm(condition: &str) -> String {
     out
 }
 
-/// Has each kind of thing happen that is counted.
+/// Generates one of each kind of event that the metrics count.
 fn load(atoll: &dyn Server, http: SocketAddr, round: usize) -> Outcome {
     let mut client = connect(atoll);
     for _ in 0..3 {
@@ -53,7 +55,7 @@ fn load(atoll: &dyn Server, http: SocketAddr, round: usize) -> Outcome {
     let body = format!("{{\"id\": {round}}}");
     request(http, &["POST /posts", "Content-Type: application/json"], body.as_bytes())?;
     request(http, &["GET /posts/1"], &[])?;
-    // The second one cannot be worked on.
+    // The consumer fails on the second event.
     client.query(&format!("INSERT INTO events VALUES ({round}), (NULL)"))?;
     let nobody = format!("postgres://nobody:wrong@{}/atoll", atoll.address());
     assert!(!atoll_command()?.args(["sql", "-c", "SELECT 1", &nobody]).output()?.status.success());
@@ -72,7 +74,8 @@ fn every_panel_and_alert_has_an_answer_in_a_cluster() -> Outcome {
     check_panels_and_alerts(cluster.node(1), &[1, 2, 3].map(|id| cluster.node(id).http_address()))
 }
 
-/// `targets` are the HTTP addresses of all nodes. The first is that of `atoll`, which gets the load.
+/// Checks that every panel and alert expression returns data. `targets` are the HTTP addresses of all nodes. The first
+/// belongs to `atoll`, which receives the load.
 fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> Outcome {
     let Some(program) = std::env::var_os("ATOLL_TEST_PROMETHEUS").filter(|path| fs::exists(path).unwrap_or(false))
     else {
@@ -111,7 +114,7 @@ fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> Outcom
     let panels = panels.into_iter().map(|expression| expression.replace("$__rate_interval", "1m"));
     let conditions = expressions(&alerts, "expr:");
     let mut open: Vec<String> = panels.chain(conditions.iter().map(|condition| calm(condition))).collect();
-    // A server by itself has no nodes.
+    // A standalone server has no node metrics.
     open.retain(|expression| targets.len() > 1 || !expression.contains("atoll_node_"));
     assert!(open.len() > 20, "{open:?}");
     let began = Instant::now();
@@ -122,7 +125,7 @@ fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> Outcom
             break;
         }
         let log = || fs::read_to_string(within("log")).unwrap_or_default();
-        assert!(began.elapsed() < PATIENCE, "without an answer: {open:#?}\n{}", log());
+        assert!(began.elapsed() < PATIENCE, "expressions without data: {open:#?}\n{}", log());
         std::thread::sleep(Duration::from_millis(500));
     }
     let rules = String::from_utf8(request(address, &["GET /api/v1/rules"], &[])?.body)?;
@@ -139,7 +142,7 @@ fn is_answered(prometheus: SocketAddr, expression: &str) -> bool {
     answer.status == 200 && !text.contains("\"result\":[]")
 }
 
-/// Scrapes a server until its metrics meet a condition.
+/// Scrapes a server until its metrics satisfy `condition`.
 fn await_metrics(http: SocketAddr, condition: impl Fn(&str) -> bool) -> Outcome {
     let began = Instant::now();
     loop {
@@ -191,7 +194,7 @@ fn a_dropped_or_renamed_table_leaves_no_gauges() -> Outcome {
 #[test]
 fn the_disk_full_gauge_of_a_node_follows_its_free_space() -> Outcome {
     let Some(disk) = SmallDisk::mount(512) else {
-        println!("SKIPPED: this user may not mount a small file system; root may");
+        println!("SKIPPED: permission denied to mount a small file system; run as root");
         return Ok(());
     };
     let cluster = Cluster::start_with(1, &|_| vec![("ATOLL_DATA", disk.path().display().to_string())]);

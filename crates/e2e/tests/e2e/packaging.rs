@@ -1,6 +1,6 @@
-//! The files of the Debian package match the program, and a server reports its state to systemd.
+//! Tests that the Debian package's files match the binary, and that a server reports its state to systemd.
 //!
-//! The tests take systemd's place: they run the unit's command line and listen at `NOTIFY_SOCKET`.
+//! The tests stand in for systemd: they run the unit's command line and listen on `NOTIFY_SOCKET`.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -32,7 +32,7 @@ fn free_address() -> TestResult<SocketAddr> {
     Ok(SocketAddr::from(([127, 0, 0, 1], free_port()?)))
 }
 
-/// Returns an installation prefix with the files that packages derive from the program.
+/// Generates the package files that are derived from the binary, and returns their installation prefix.
 fn generate() -> TestResult<TempDir> {
     let prefix = tempfile::tempdir()?;
     let script = repository().join("deploy/debian/generate");
@@ -40,7 +40,7 @@ fn generate() -> TestResult<TempDir> {
     Ok(prefix)
 }
 
-/// The socket at which systemd receives notifications.
+/// The socket on which systemd would receive notifications.
 struct NotifySocket {
     socket: UnixDatagram,
     path: PathBuf,
@@ -92,7 +92,7 @@ impl Service {
 
 impl Drop for Service {
     fn drop(&mut self) {
-        // Both fail only if the process has ended already.
+        // Both calls fail only if the process has already exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -158,7 +158,7 @@ fn the_unit_starts_a_server_that_reports_readiness_and_stopping() -> TestResult 
 
     let (deadline, without_password) = (Instant::now() + TIMEOUT, url.replace(":s3cret", ""));
     while run(atoll_command()?.env_remove("PGPASSWORD").args(["sql", "-c", "SELECT 1", &without_password])).is_ok() {
-        assert!(Instant::now() < deadline, "the server does not ask for a password");
+        assert!(Instant::now() < deadline, "the server did not start requiring a password");
         std::thread::sleep(Duration::from_millis(20));
     }
 

@@ -1,4 +1,5 @@
-//! Parameters through EXECUTE, the extended protocol and HTTP: no value ends the server, and each keeps its meaning.
+//! Tests for parameters passed through EXECUTE, the extended protocol and HTTP. No value may crash the server or be
+//! altered.
 
 use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::http::request;
@@ -13,7 +14,7 @@ const TIMESTAMP: u32 = 1114;
 /// A parameter's type name and OID, and its value in text and in binary format.
 type Edge = (&'static str, u32, &'static str, Vec<u8>);
 
-/// A `numeric` in binary format, with digits in base 10,000.
+/// Encodes a `numeric` in binary format. The digits are in base 10,000.
 fn numeric(weight: i16, sign: i16, digits: &[i16]) -> Vec<u8> {
     [digits.len() as i16, weight, sign, 0].iter().chain(digits).flat_map(|n| n.to_be_bytes()).collect()
 }
@@ -140,7 +141,7 @@ fn numeric_parameters_keep_their_digits() {
     // Parameters whose type is inferred.
     run(&mut client, "CREATE ENDPOINT POST '/add' AS UPDATE t SET n = n + :amount WHERE id = 3");
     run(&mut client, "UPDATE t SET n = 0");
-    client.execute("UPDATE t SET n = $1 WHERE id < 2", &[Some(EXACT)]).expect("an update");
+    client.execute("UPDATE t SET n = $1 WHERE id < 2", &[Some(EXACT)]).expect("UPDATE should succeed");
     send(&atoll, "POST /query", &json!({ "query": "UPDATE t SET n = n + $1 WHERE id = 2", "params": [EXACT] }));
     send(&atoll, "POST /add", &json!({ "amount": EXACT }));
     assert_eq!(rows(&mut client, "SELECT n FROM t"), [EXACT; 3]);
@@ -218,7 +219,9 @@ fn null_parameters_take_the_type_of_their_alternatives() {
     }
     // A driver that uses the binary format needs the inferred type.
     let six = 6_i32.to_be_bytes();
-    client.execute_typed("UPDATE t SET n = coalesce($1, n)", &[], true, &[Some(six.as_slice())]).expect("an update");
+    client
+        .execute_typed("UPDATE t SET n = coalesce($1, n)", &[], true, &[Some(six.as_slice())])
+        .expect("UPDATE should succeed");
     run(
         &mut client,
         "CREATE ENDPOINT PATCH '/t/{id}' AS UPDATE t SET n = coalesce(:n, n), d = coalesce(:d, d) WHERE id = :id",

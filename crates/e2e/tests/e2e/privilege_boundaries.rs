@@ -1,5 +1,5 @@
-//! What a role with few privileges must not reach: built-in routes, other roles' blobs, row values in fragment bounds,
-//! and the layout of the server's log.
+//! Tests that an unprivileged role cannot shadow built-in routes, reference other roles' blobs, see row values in
+//! fragment bounds, or forge log lines.
 
 use atoll_client::tokio_postgres::{Config, NoTls};
 use atoll_client::{Key, Options};
@@ -12,21 +12,21 @@ use std::time::{Duration, Instant};
 /// Starts a server with the role `ann`, which may only create objects. Returns sessions of the superuser and of `ann`.
 fn start() -> (Atoll, Client, Client) {
     let atoll = Atoll::start();
-    let connect = |user: &str| Client::connect(atoll.address(), user, "atoll").expect("the role can log in");
+    let connect = |user: &str| Client::connect(atoll.address(), user, "atoll").expect("role should be able to log in");
     let mut admin = connect("atoll");
     run(&mut admin, "CREATE ROLE ann LOGIN; GRANT CREATE ON SCHEMA public TO ann");
     let ann = connect("ann");
     (atoll, admin, ann)
 }
 
-/// The response body for a request of the superuser.
+/// Sends a GET request as the superuser and returns the response body.
 fn get(atoll: &Atoll, path: &str) -> String {
     let line = format!("GET {path}");
-    let response = request(atoll.http_address(), &[line.as_str()], &[]).expect("the server responds");
+    let response = request(atoll.http_address(), &[line.as_str()], &[]).expect("server should respond");
     String::from_utf8_lossy(&response.body).into_owned()
 }
 
-/// Waits until the log contains a text, and returns the log.
+/// Waits until the log contains `text`, and returns the log.
 fn log_with(atoll: &Atoll, text: &str) -> String {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
@@ -34,7 +34,7 @@ fn log_with(atoll: &Atoll, text: &str) -> String {
         if log.contains(text) {
             return log;
         }
-        assert!(Instant::now() < deadline, "the log lacks {text:?}");
+        assert!(Instant::now() < deadline, "the log does not contain {text:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -52,7 +52,7 @@ fn only_administrators_shadow_built_in_routes() {
     }
     run(&mut ann, "CREATE ENDPOINT GET '/database/secrets' AS SELECT 1");
 
-    // A path parameter matches everything but the built-in routes.
+    // A path parameter matches any segment except those of the built-in routes.
     run(&mut ann, "CREATE ENDPOINT GET '/{first}/secrets/1' AS SELECT 'forged' AS v, :first::text AS segment");
     assert!(get(&atoll, "/shop/secrets/1").contains("forged"));
     assert!(get(&atoll, "/data/secrets/1").contains("genuine"));
@@ -89,9 +89,9 @@ fn an_endpoint_is_disabled_while_its_owner_is_no_administrator() {
     run(&mut admin, "REVOKE atoll_admin FROM ann");
     assert_eq!(refused(&mut ann, "CREATE OR REPLACE ENDPOINT GET '/data/secrets/1' AS SELECT 2").0, "42501");
     drop((admin, ann));
-    atoll.terminate().expect("an orderly stop");
-    std::fs::remove_file(atoll.log()).expect("the log exists");
-    atoll.restart().expect("a catalog with a disabled endpoint loads");
+    atoll.terminate().expect("server should stop cleanly");
+    std::fs::remove_file(atoll.log()).expect("log file should exist");
+    atoll.restart().expect("catalog with a disabled endpoint should load");
     log_with(&atoll, warning);
     assert!(get(&atoll, "/data/secrets/1").contains("genuine"));
 }
@@ -142,7 +142,7 @@ fn bounds_from_rows_need_select() {
     ] {
         run(&mut admin, sql);
     }
-    // A co-located table has copies of its parent's bounds.
+    // A co-located table inherits its parent's bounds.
     run(&mut ann, "CREATE TABLE child (k text PRIMARY KEY) WITH (colocate_with = 't', colocate_on = 'k')");
     let queries = [
         "SELECT bounds FROM atoll.fragments",
@@ -176,14 +176,17 @@ async fn the_driver_writes_without_seeing_bounds() -> Result<(), Box<dyn std::er
         let written = driver.write(&Key::of("t").with("k", k), "INSERT INTO t VALUES ($1, 0)", &[&k]).await?;
         assert_eq!(written.count, Some(1));
     }
-    assert!(driver.owners(&Key::of("t").with("missing", 1)).await.is_err(), "the map still names the columns");
+    assert!(
+        driver.owners(&Key::of("t").with("missing", 1)).await.is_err(),
+        "the map should still list the key columns"
+    );
     Ok(())
 }
 
 #[tokio::test]
 async fn names_cannot_forge_log_lines() {
     let atoll = Atoll::start();
-    let mut config: Config = atoll.url().parse().expect("a valid URL");
+    let mut config: Config = atoll.url().parse().expect("URL should be valid");
     config.user("eve\nFORGED \u{1b}[2J").password("wrong");
     assert!(config.connect(NoTls).await.is_err());
     let log = log_with(&atoll, "FORGED");

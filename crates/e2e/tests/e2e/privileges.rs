@@ -1,4 +1,4 @@
-//! Privileges at the entrances: another user's connection, both protocols, COPY, HTTP, and a restart.
+//! Tests that privileges are enforced in both query protocols, in COPY, over HTTP and after a restart.
 
 use atoll_e2e::asking::run;
 use atoll_e2e::http::{Answer, request};
@@ -9,7 +9,7 @@ fn connect(server: &Atoll, user: &str) -> Client {
     Client::connect(server.address(), user, "atoll").unwrap_or_else(|e| panic!("{user}: {e}"))
 }
 
-/// The SQLSTATE of a refusal, which is the same in both protocols.
+/// Runs a statement that must fail with the same SQLSTATE in both protocols, and returns that SQLSTATE.
 fn refused(client: &mut Client, sql: &str) -> String {
     let [simple, extended] = [Protocol::Simple, Protocol::Extended].map(|protocol| match client.run(sql, protocol) {
         Ok(reply) => panic!("{sql}: {reply:?}"),
@@ -19,7 +19,8 @@ fn refused(client: &mut Client, sql: &str) -> String {
     simple
 }
 
-/// The answer of `/query` to a user without a password, whose name and colon in Base64 this is.
+/// Sends `sql` to `/query` and returns the raw response. `user` is the Base64 encoding of `name:` for a user without a
+/// password.
 fn over_http(server: &Atoll, user: &str, sql: &str) -> Answer {
     let body = format!("{{\"query\":\"{sql}\"}}");
     let head = ["POST /query", &format!("Authorization: Basic {user}"), "Content-Type: application/json"];
@@ -50,7 +51,7 @@ fn every_entrance_asks() {
     assert_eq!(over_http(&server, bobs, "SELECT n FROM t").status, 200);
     assert!(over_http(&server, bobs, "DELETE FROM t").text().contains("\"sqlstate\":\"42501\""));
 
-    // What was granted is still so afterwards, and nothing else.
+    // The granted privileges, and no others, survive a restart.
     server.kill();
     server.restart().unwrap_or_else(|e| panic!("{e}"));
     let mut bob = connect(&server, "bob");

@@ -1,18 +1,20 @@
-//! What sites are asked for: the statements that servers have received, by their own logs, for each kind of work that a site can do.
+//! Tests for query pushdown. For each kind of operation, the external databases' own logs show which statements they
+//! received.
 
 use atoll_e2e::asking::{rows, run};
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, Crash as _, PostgreSql, Server};
 use regex::Regex;
 
-/// A query, its answer, and what the statement at each of the two sites has; `None`: that site is asked for nothing.
+/// A query, its expected result, and the expected statement at each of the two sites.
 struct Case {
     kind: &'static str,
     sql: &'static str,
     answer: &'static [&'static str],
-    /// Words in the order in which the statement has them.
+    /// For each site, the words that its statement must contain, in order. `None` means that the site must not be
+    /// queried.
     sites: [Option<&'static [&'static str]>; 2],
-    /// What no statement has.
+    /// Text that no pushed-down statement may contain.
     never: &'static str,
 }
 
@@ -35,28 +37,28 @@ const CASES: [Case; 10] = [
         never: "email",
     },
     Case {
-        kind: "whole aggregates",
+        kind: "complete aggregates",
         sql: "SELECT count(*), max(score) FROM users WHERE region = 'hk'",
         answer: &["2,30"],
         sites: [None, Some(&["count(*)", "max(", "score", "WHERE", "region"])],
         never: "name",
     },
     Case {
-        kind: "parts of aggregates",
+        kind: "partial aggregates",
         sql: "SELECT grade, count(*), sum(score) FROM users GROUP BY grade ORDER BY grade",
         answer: &["1,2,30", "2,3,100"],
         sites: [Some(&["grade", "count(", "sum(", "GROUP BY"]), Some(&["grade", "count(", "sum(", "GROUP BY"])],
         never: "name",
     },
     Case {
-        kind: "groups that are left out",
+        kind: "HAVING filters",
         sql: "SELECT grade FROM users WHERE region = 'bj' GROUP BY grade HAVING count(*) > 1",
         answer: &["2"],
         sites: [Some(&["grade", "WHERE", "GROUP BY", "HAVING", "count(*)", ">", "1"]), None],
         never: "name",
     },
     Case {
-        kind: "the first rows of an order",
+        kind: "ORDER BY with LIMIT",
         sql: "SELECT uid FROM users ORDER BY score DESC, uid LIMIT 2",
         answer: &["u5", "u4"],
         sites: [
@@ -66,7 +68,7 @@ const CASES: [Case; 10] = [
         never: "name",
     },
     Case {
-        kind: "different values",
+        kind: "distinct values",
         sql: "SELECT DISTINCT grade FROM users WHERE region = 'hk' ORDER BY grade",
         answer: &["1", "2"],
         sites: [None, Some(&["grade", "GROUP BY"])],
@@ -101,7 +103,7 @@ const CASES: [Case; 10] = [
         never: "name",
     },
     Case {
-        kind: "what sites do otherwise",
+        kind: "operators whose semantics differ at the site",
         sql: "SELECT score / 20 FROM users WHERE region = 'hk' ORDER BY 1",
         answer: &["1", "1"],
         sites: [None, Some(&["score", "WHERE", "region"])],
@@ -115,13 +117,14 @@ const DATA: [&str; 2] = [
     "INSERT INTO reads VALUES (1, 'u1', 10), (2, 'u1', 20), (3, 'u2', 30), (4, 'u3', 40), (5, 'u4', 50)",
 ];
 
-/// Words of the cases that are names of columns: the tables that Atoll makes at MySQL sites call them otherwise.
+/// The column names among the cases' words. Atoll's tables at MySQL sites use different column names.
 const COLUMNS: [&str; 7] = ["uid", "name", "region", "grade", "score", "email", "secs"];
 
-/// Runs the cases over two sites, at which columns are called as in Atoll or not; `received` gives the statements about Atoll's tables that each server was sent since it was last asked.
+/// Runs the cases over two sites. `named` is true if the sites use Atoll's column names. `received` returns the
+/// statements on Atoll's tables that each server has received since the previous call.
 fn check(sites: [String; 2], named: bool, mut received: impl FnMut() -> [Vec<String>; 2]) {
     let atoll = Atoll::start();
-    let mut client = atoll.connect().unwrap_or_else(|e| panic!("connecting: {e}"));
+    let mut client = atoll.connect().unwrap_or_else(|e| panic!("could not connect: {e}"));
     for (name, site) in ["bj", "hk"].iter().zip(sites) {
         run(&mut client, &format!("CREATE SITE {name} {site}"));
     }
@@ -155,8 +158,7 @@ fn check(sites: [String; 2], named: bool, mut received: impl FnMut() -> [Vec<Str
             assert_eq!(got.len(), 1, "{shown}");
             let mut rest = got[0].as_str();
             for word in words.iter().filter(|word| named || !COLUMNS.contains(word)) {
-                let found =
-                    rest.find(word).unwrap_or_else(|| panic!("{shown}, without {word:?} after what comes before it"));
+                let found = rest.find(word).unwrap_or_else(|| panic!("{shown}; {word:?} is missing or out of order"));
                 rest = &rest[found + word.len()..];
             }
             assert!(!got[0].contains(case.never), "{shown}");
@@ -164,7 +166,7 @@ fn check(sites: [String; 2], named: bool, mut received: impl FnMut() -> [Vec<Str
     }
 }
 
-/// Statements over Atoll's tables in the part of a log that is new: what the expression finds of each line.
+/// Returns the statements that `statement` captures in the part of `log` after offset `seen`, and advances the offset.
 fn new_in(log: &str, seen: &mut usize, statement: &Regex) -> Vec<String> {
     let new = log.get(*seen..).unwrap_or_default();
     *seen = log.len();
@@ -190,13 +192,13 @@ fn postgresql_sites() {
 fn mariadb_sites() {
     let mut servers = [(); 2].map(|()| {
         MariaDb::start(&["general-log=1", "general-log-file=general"])
-            .unwrap_or_else(|e| panic!("a private MariaDB: {e}"))
+            .unwrap_or_else(|e| panic!("could not start MariaDB: {e}"))
     });
     let statement =
         Regex::new(r"(?:Query|Execute)\t.*?(SELECT .*FROM `test\d+`\.`f\d+`.*)").unwrap_or_else(|e| panic!("{e}"));
     let mut seen = [0, 0];
     let sites = [0, 1].map(|n: usize| {
-        let url = servers[n].fresh_database().unwrap_or_else(|e| panic!("a database: {e}"));
+        let url = servers[n].fresh_database().unwrap_or_else(|e| panic!("could not create a database: {e}"));
         format!("ENGINE mysql OPTIONS (url '{url}')")
     });
     check(sites, false, || [0, 1].map(|n: usize| new_in(&servers[n].general_log(), &mut seen[n], &statement)));

@@ -1,4 +1,4 @@
-//! Answers that are kept at Redis: never stale, and never missed when it is away.
+//! Tests for the result cache in Redis. Results are never stale, and queries still succeed when Redis is down.
 
 use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::redis::Redis;
@@ -6,13 +6,13 @@ use atoll_e2e::server::{Atoll, PostgreSql};
 use atoll_e2e::wire::Client;
 use std::time::{Duration, Instant};
 
-/// Asks until the answer comes from the cache. Every answer has to be this one.
+/// Repeats `query` until it is served from the cache. Every result must equal `expected`.
 #[track_caller]
 fn is_kept(client: &mut Client, query: &str, expected: &str) {
     let (began, hits) = (Instant::now(), rows(client, "SELECT hits FROM atoll.cache"));
     while rows(client, "SELECT hits FROM atoll.cache") == hits {
         assert_eq!(rows(client, query), [expected], "{query}");
-        assert!(began.elapsed() < Duration::from_secs(30), "{query} is not kept");
+        assert!(began.elapsed() < Duration::from_secs(30), "{query} was not cached");
     }
 }
 
@@ -40,9 +40,9 @@ fn answers_are_right_whatever_happens_to_the_server_that_keeps_them() {
     for n in 1..=6 {
         run(&mut client, &format!("UPDATE here SET n = {n}; UPDATE there SET n = {n}"));
         match n {
-            // Versions are counted anew, and Redis has the old ones.
+            // Version numbers start over after a restart, while Redis still has entries with the old ones.
             2 | 3 => {
-                atoll.restart().expect("it starts again");
+                atoll.restart().expect("server should restart");
                 client = connect(&atoll);
             }
             4 => redis.ask(&["KEYS", "*"]).lines().for_each(|key| _ = redis.ask(&["SETRANGE", key, "200", "damage"])),

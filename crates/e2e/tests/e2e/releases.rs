@@ -1,35 +1,35 @@
-//! Data directories that releases have written open, whole, and give the same answers: `tests/releases`.
+//! Tests that the data directories of earlier releases in `tests/releases` open intact and return the same results.
 
 use atoll_e2e::server::{Atoll, Server};
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Puts what an archive holds in place of a server's data.
+/// Stops the server and replaces its data directory with the contents of `archive`.
 fn put(atoll: &mut Atoll, archive: &Path) {
-    atoll.terminate().expect("an orderly end");
+    atoll.terminate().expect("server should stop cleanly");
     let data = atoll.data();
-    fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).expect("an empty directory");
+    fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).expect("should recreate the data directory");
     let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&data).status();
-    assert!(unpacked.is_ok_and(|status| status.success()), "{} is no archive", archive.display());
+    assert!(unpacked.is_ok_and(|status| status.success()), "could not extract {}", archive.display());
 }
 
-/// What psql says of a script, errors in their places.
+/// Runs a script with psql and returns its output, with errors interleaved.
 fn answers(atoll: &Atoll, script: &Path) -> String {
     let address = atoll.address();
     let output = Command::new("sh")
         .args(["-c", "exec psql -XqAt -h \"$0\" -p \"$1\" -U atoll atoll 2>&1"])
         .args([address.ip().to_string(), address.port().to_string()])
         .env("PGTZ", "UTC")
-        .stdin(File::open(script).expect("a script"))
+        .stdin(File::open(script).expect("should open the script"))
         .stderr(Stdio::inherit())
         .output()
         .expect("psql is installed");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-/// The lines of psql's output. Of a `VERIFY` summary only the table and the number of findings are kept: the amount
-/// that was compared depends on the release, not on the data.
+/// Returns the lines of psql's output. A `VERIFY` summary is reduced to the table and the number of findings, because
+/// the amount compared depends on the release.
 fn comparable(output: &str) -> Vec<String> {
     let line = |line: &str| match (line.split_once("|||summary|"), line.rsplit_once(", ")) {
         (Some((table, _)), Some((_, findings))) => format!("{table}: {findings}"),
@@ -43,22 +43,24 @@ fn data_of_every_release_opens_whole() {
     let releases = fs::read_dir(atoll_e2e::repository().join("tests/releases")).expect("releases");
     let mut opened = vec![];
     for release in releases.flatten().filter(|entry| entry.path().is_dir()) {
-        for archive in fs::read_dir(release.path()).expect("a release").flatten().map(|entry| entry.path()) {
+        for archive in
+            fs::read_dir(release.path()).expect("should list the release directory").flatten().map(|entry| entry.path())
+        {
             if archive.extension().is_none_or(|extension| extension != "gz") {
                 continue;
             }
-            // NAME.tar.gz
+            // Archives are named `NAME.tar.gz`.
             let named = archive.with_extension("");
             let mut atoll = Atoll::start();
             put(&mut atoll, &archive);
             atoll.restart().unwrap_or_else(|e| panic!("{}: {e}", archive.display()));
-            let expected = fs::read_to_string(named.with_extension("txt")).expect("its answers");
+            let expected = fs::read_to_string(named.with_extension("txt")).expect("should read the expected output");
             let found = answers(&atoll, &named.with_extension("sql"));
             assert_eq!(comparable(&found), comparable(&expected), "{}", archive.display());
             opened.push(release.file_name());
         }
     }
     for release in ["0175601", "bc3b3e3"] {
-        assert!(opened.iter().any(|name| name == release), "tests/releases has no data directory of {release}");
+        assert!(opened.iter().any(|name| name == release), "tests/releases has no data directory for {release}");
     }
 }

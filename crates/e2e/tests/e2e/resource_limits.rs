@@ -1,4 +1,5 @@
-//! Short statements that could take exponential time or gigabytes either work or fail with 54000.
+//! Tests that short statements that could take exponential time or gigabytes of memory either succeed or fail with
+//! SQLSTATE 54000.
 
 use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::http::request;
@@ -17,7 +18,7 @@ fn start() -> (Atoll, Client) {
     (atoll, client)
 }
 
-/// A query of WITH queries, each of which reads the one before it twice.
+/// Returns a query with a chain of CTEs, each of which reads the previous one twice.
 fn doubling_with(levels: usize) -> String {
     let level = |n: usize| format!(", w{} AS (SELECT n FROM w{n} UNION ALL SELECT n FROM w{n})", n + 1);
     let all: String = (0..levels).map(level).collect();
@@ -111,5 +112,5 @@ fn exponents_in_a_request_body_are_not_expanded_without_bound() {
     run(&mut client, "CREATE ENDPOINT POST '/count' AS SELECT jsonb_array_length(:request_body) AS n");
     let body = format!("[{}1]", "1e1000,".repeat(1_000_000));
     let answer = request(atoll.http_address(), &["POST /count", "Content-Type: application/json"], body.as_bytes());
-    assert_eq!(answer.expect("an answer").field("sqlstate").as_deref(), Some("54000"));
+    assert_eq!(answer.expect("server should respond").field("sqlstate").as_deref(), Some("54000"));
 }

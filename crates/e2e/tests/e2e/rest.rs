@@ -1,4 +1,5 @@
-//! `/data/…` and `/cluster/actions/…` at a database by itself, and what HTTP carries for leaderless tables.
+//! Tests for `/data/…` and `/cluster/actions/…` on a standalone server, and for the HTTP headers and fields used with
+//! leaderless tables.
 
 use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::cluster::Cluster;
@@ -7,7 +8,7 @@ use atoll_e2e::server::Atoll;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 
-/// A client of one address, which sends the same headers with each request.
+/// An HTTP client that sends the same headers to one address with every request.
 struct Http(SocketAddr, Vec<String>);
 
 impl Http {
@@ -39,14 +40,16 @@ impl Http {
         assert_eq!(self.expect(line, body, status)["sqlstate"], sqlstate, "{line}");
     }
 
-    /// A column of all pages, and how many these are.
+    /// Follows the pagination from `path`. Returns the values of `column` from all pages, and the number of pages.
     fn pages(&self, path: &str, column: &str) -> (Vec<Value>, usize) {
         let (mut next, mut values, mut pages) = (Some(path.to_owned()), vec![], 0);
         while let Some(path) = next {
             let page = self.ok(&format!("GET {path}"));
-            values.extend(page["data"].as_array().expect("a page has rows").iter().map(|row| row[column].clone()));
+            values.extend(
+                page["data"].as_array().expect("page should have a data array").iter().map(|row| row[column].clone()),
+            );
             (next, pages) = (page["next"].as_str().map(str::to_owned), pages + 1);
-            assert!(pages < 100, "{path} leads on and on");
+            assert!(pages < 100, "pagination of {path} does not end");
         }
         (values, pages)
     }
@@ -110,7 +113,7 @@ fn rows_are_written_and_read_by_their_keys() {
         http.refuses(line, body, status, sqlstate);
     }
     http.with("Idempotency-Key: 1").refuses("DELETE /data/records/alpha/a", &none, 501, "0A000");
-    assert_eq!(http.ok("GET /data/records/alpha/a"), row, "what is refused changes nothing");
+    assert_eq!(http.ok("GET /data/records/alpha/a"), row, "rejected requests must not change the row");
     http.ok("DELETE /data/records/alpha/a");
     http.refuses("GET /data/records/alpha/a", &none, 404, "P0002");
 }
@@ -175,7 +178,7 @@ fn callers_have_their_own_privileges_and_endpoints_come_first() {
     }
     http.with("Authorization: Basic YW5uOm5v").refuses("GET /data/nothing", &Value::Null, 401, "28P01");
     let of_page = request(http.0, &["POST /cluster/actions/reset_metrics", "Origin: http://example.com"], &[]);
-    assert_eq!(of_page.expect("it answers").status, 415);
+    assert_eq!(of_page.expect("server should respond").status, 415);
     assert_eq!(rows(&mut connect(&atoll), "SELECT value FROM records"), ["none"]);
     let paths = &http.ok("GET /openapi.json")["paths"];
     assert!(
@@ -193,7 +196,14 @@ fn actions_name_fragments_by_their_places() {
     ));
     let names = |action: &str| {
         let done = http.ok(&format!("POST /cluster/actions/{action}"));
-        json!(done["fragments"].as_array().expect("it has them").iter().map(|one| &one["name"]).collect::<Vec<_>>())
+        json!(
+            done["fragments"]
+                .as_array()
+                .expect("response should list the fragments")
+                .iter()
+                .map(|one| &one["name"])
+                .collect::<Vec<_>>()
+        )
     };
     assert_eq!(names("split_partition?pid=0&split_key=g'"), json!(["low", "records_2", "high"]));
     let bounds = "SELECT bounds FROM atoll.fragments WHERE name = 'low'";
@@ -231,7 +241,7 @@ fn sessions_and_request_ids_go_from_node_to_node() {
     for id in 0..20 {
         let written =
             at(id).with(&format!("Idempotency-Key: r{id}")).send("POST /data/t", &json!({ "id": id, "n": 1 }));
-        let answer: Value = serde_json::from_slice(&written.body).expect("it is JSON");
+        let answer: Value = serde_json::from_slice(&written.body).expect("response should be JSON");
         assert!(answer["achieved"]["natural"].as_u64() >= Some(1) && answer["achieved"]["hinted"] == 0, "{answer}");
         clocks += usize::from(written.header("atoll-session").is_some());
         assert_eq!(after(id + 2, &written).ok(&format!("GET /data/t/{id}"))["n"], 1);

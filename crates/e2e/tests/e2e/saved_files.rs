@@ -1,6 +1,7 @@
-//! Scripts, configuration and application files as Windows editors save them, and variables in `atoll.toml`.
+//! Tests for scripts, configuration and application files as saved by Windows editors, and for variables in
+//! `atoll.toml`.
 //!
-//! Invariant: each supported encoding gives the same result, and invalid bytes give an error that names the file.
+//! Invariant: every supported encoding gives the same result, and invalid bytes cause an error that names the file.
 
 use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::http::request;
@@ -12,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// A text with CRLF line endings and a byte order mark, in UTF-8, UTF-16LE and UTF-16BE.
+/// Encodes `text` with CRLF line endings and a byte order mark, in UTF-8, UTF-16LE and UTF-16BE.
 fn encodings(text: &str) -> [Vec<u8>; 3] {
     let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -25,15 +26,15 @@ struct Directory(TempDir);
 
 impl Directory {
     fn create() -> Directory {
-        Directory(TempDir::new().expect("a temporary directory"))
+        Directory(TempDir::new().expect("should create a temporary directory"))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) {
-        fs::write(self.0.path().join(name), bytes).expect("the file is written");
+        fs::write(self.0.path().join(name), bytes).expect("should write the file");
     }
 
     fn atoll(&self, arguments: &[&str]) -> Command {
-        let mut command = atoll_command().expect("it is built");
+        let mut command = atoll_command().expect("atoll binary should be built");
         command.args(arguments).current_dir(self.0.path()).stdin(Stdio::null());
         command.env("XDG_STATE_HOME", self.0.path().join("state")).env_remove("PGPASSWORD");
         command
@@ -46,10 +47,10 @@ impl Drop for Directory {
     }
 }
 
-/// Runs a command, checks whether it succeeds, and returns all of its output.
+/// Runs a command, asserts that its success matches `succeeds`, and returns its combined output.
 #[track_caller]
 fn output_of(command: &mut Command, succeeds: bool) -> String {
-    let output = command.output().expect("it runs");
+    let output = command.output().expect("command should run");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert_eq!(output.status.success(), succeeds, "{text}");
     text
@@ -66,7 +67,7 @@ fn scripts_run_in_every_encoding() {
         for (name, text) in files {
             directory.write(name, &encodings(text)[encoding]);
         }
-        let stdin = fs::File::open(directory.0.path().join("main.sql")).expect("the script");
+        let stdin = fs::File::open(directory.0.path().join("main.sql")).expect("should open the script");
         output_of(&mut directory.atoll(&["sql", url.as_str(), "-f", "main.sql"]), true);
         output_of(directory.atoll(&["sql", url.as_str()]).stdin(stdin), true);
         assert_eq!(rows(&mut client, "SELECT name FROM t ORDER BY id"), ["Zoë", "€\n😀", "Åsa"]);
@@ -102,7 +103,7 @@ limits.connections = "${APP_CONNECTIONS}"
 "#;
     const LOGIN: &str = "Authorization: Basic YXRvbGw6c2VjcmV0";
     let directory = Directory::create();
-    let (sql, http) = (free_port().expect("a port"), free_port().expect("a port"));
+    let (sql, http) = (free_port().expect("a port should be free"), free_port().expect("a port should be free"));
     let dotenv = format!(
         "APP_SCHEMA=schema\nAPP_SQL={sql}\nAPP_HTTP={http}\nAPP_STATISTICS=false\nAPP_ORIGINS=http://localhost:5173\n"
     );
@@ -127,18 +128,19 @@ limits.connections = "${APP_CONNECTIONS}"
 
     output_of(directory.atoll(&["up"]).env("APP_CONNECTIONS", "17"), true);
     let address = SocketAddr::from(([127, 0, 0, 1], http));
-    // The server sets the first password in the background.
+    // The server sets the initial password in the background.
     let deadline = Instant::now() + Duration::from_secs(60);
-    while request(address, &["POST /tokens", LOGIN], b"").expect("a response").status != 200 {
-        assert!(Instant::now() < deadline, "the password of the file is not accepted");
+    while request(address, &["POST /tokens", LOGIN], b"").expect("server should respond").status != 200 {
+        assert!(Instant::now() < deadline, "the password from the file was not accepted");
         std::thread::sleep(Duration::from_millis(20));
     }
     output_of(&mut directory.atoll(&["test"]), true);
     let path = directory.0.path().join(".atoll/server.toml");
-    let config = fs::read_to_string(&path).expect("the server's configuration");
+    let config = fs::read_to_string(&path).expect("should read the server's configuration");
     assert!(config.contains("connections = 17") && config.contains("statistics = false"), "{config}");
-    assert_eq!(fs::metadata(&path).expect("the file").permissions().mode() & 0o777, 0o600);
+    assert_eq!(fs::metadata(&path).expect("should read the file's metadata").permissions().mode() & 0o777, 0o600);
 
-    let upload = request(address, &["POST /blobs", "Origin: http://localhost:5173", LOGIN], b"x").expect("a response");
+    let upload = request(address, &["POST /blobs", "Origin: http://localhost:5173", LOGIN], b"x")
+        .expect("server should respond");
     assert_eq!((upload.status, upload.header("access-control-allow-origin")), (201, Some("http://localhost:5173")));
 }

@@ -1,4 +1,5 @@
-//! Transactions that wait for each other over several databases: one of them gives up within a second or two (40P01), as within one server, and the others go on.
+//! Tests for deadlocks that span several databases. As on a single server, one transaction is aborted with 40P01 within
+//! a second or two, and the others continue.
 
 use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::mariadb::MariaDb;
@@ -6,10 +7,11 @@ use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::wire::{Client, Error};
 use std::time::{Duration, Instant};
 
-/// A deadlock is to be found in about a second. What waits without one is ended by `lock_timeout`, after 30.
+/// The time limit for resolving a deadlock. Detection should take about a second, whereas `lock_timeout` ends other
+/// waits only after 30 s.
 const SOON: Duration = Duration::from_secs(5);
 
-/// Atoll with a table `t0`, `t1`, … at each of some sites, and a transaction for each that has changed the row there.
+/// Starts Atoll with one table (`t0`, `t1`, …) on each site, and opens one transaction per table that locks its row 1.
 fn crossed(sites: &[&str]) -> (Atoll, Vec<Client>) {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
@@ -33,10 +35,10 @@ fn at_postgresql(server: &PostgreSql) -> String {
 }
 
 fn at_mariadb(server: &mut MariaDb) -> String {
-    format!("ENGINE mysql OPTIONS (url '{}')", server.fresh_database().expect("a database"))
+    format!("ENGINE mysql OPTIONS (url '{}')", server.fresh_database().expect("should create a database"))
 }
 
-/// Whether a transaction gets what it wants, and commits; otherwise it was the one to give up.
+/// Runs a statement and commits. Returns false if the transaction was aborted as the deadlock victim.
 fn goes_on(client: &mut Client, wanted: &str) -> bool {
     match client.query(wanted) {
         Ok(_) => run(client, "COMMIT"),
@@ -49,7 +51,7 @@ fn goes_on(client: &mut Client, wanted: &str) -> bool {
     true
 }
 
-/// Each transaction wants the next one's row, and the last one the first one's.
+/// Has each transaction update the next one's row, forming a cycle, and checks that exactly one is aborted.
 fn one_gives_up(sites: &[&str]) {
     let (atoll, mut clients) = crossed(sites);
     let count = clients.len();
@@ -63,14 +65,14 @@ fn one_gives_up(sites: &[&str]) {
                 scope.spawn(move || goes_on(client, &wanted))
             })
             .collect();
-        all.into_iter().map(|one| one.join().expect("it ends well, or by 40P01")).collect()
+        all.into_iter().map(|one| one.join().expect("transaction should commit or fail with 40P01")).collect()
     });
     let took = began.elapsed();
-    assert!(took < SOON, "{sites:?}: it took {took:?}");
+    assert!(took < SOON, "{sites:?}: resolving the deadlock took {took:?}");
     assert_eq!(ended.iter().filter(|committed| !**committed).count(), 1, "{sites:?}: {ended:?}");
     let mut client = connect(&atoll);
     for n in 0..count {
-        // Whoever wanted the row was the last to change it, unless it gave up.
+        // The transaction that waited for the row updated it last, unless it was the victim.
         let wanted_by = (n + count - 1) % count;
         let by = if ended[wanted_by] { wanted_by } else { n };
         assert_eq!(
@@ -105,13 +107,14 @@ fn over_postgresql_and_an_embedded_site() {
 
 #[test]
 fn over_mariadb_and_others() {
-    let (mut maria, postgresql) = (MariaDb::start(&[]).expect("a private MariaDB"), PostgreSql::start());
+    let (mut maria, postgresql) = (MariaDb::start(&[]).expect("MariaDB should start"), PostgreSql::start());
     one_gives_up(&[&at_mariadb(&mut maria), &at_postgresql(&postgresql)]);
     one_gives_up(&[&at_mariadb(&mut maria), &at_mariadb(&mut maria)]);
     one_gives_up(&[&at_mariadb(&mut maria), "ENGINE embedded"]);
 }
 
-/// A client of the site itself has a row that one transaction wants, and wants one that another has.
+/// The cycle includes a direct client of the site, which holds a row that one transaction needs and waits for a row
+/// that another holds.
 #[test]
 fn a_cycle_may_lead_through_a_client_of_a_site() {
     let (one, other) = (PostgreSql::start(), PostgreSql::start());
@@ -128,13 +131,13 @@ fn a_cycle_may_lead_through_a_client_of_a_site() {
         let wanted = wanted.into_iter().chain(["UPDATE t0 SET by = 2 WHERE id = 2".into()]);
         let all = std::iter::once(&mut stranger).chain(&mut clients).zip(wanted);
         let all: Vec<_> = all.map(|(client, wanted)| scope.spawn(move || goes_on(client, &wanted))).collect();
-        all.into_iter().map(|one| one.join().expect("it ends well, or by 40P01")).collect()
+        all.into_iter().map(|one| one.join().expect("transaction should commit or fail with 40P01")).collect()
     });
-    assert!(began.elapsed() < SOON, "it took {:?}", began.elapsed());
+    assert!(began.elapsed() < SOON, "resolving the deadlock took {:?}", began.elapsed());
     assert!(ended == [true, true, false] || ended == [true, false, true], "{ended:?}");
 }
 
-/// However long it takes, whoever is in no cycle goes on.
+/// A transaction that is not part of a cycle is not aborted, however long it waits.
 #[test]
 fn nobody_gives_up_who_merely_waits() {
     let (one, other) = (PostgreSql::start(), PostgreSql::start());
@@ -144,11 +147,12 @@ fn nobody_gives_up_who_merely_waits() {
         let waits = scope.spawn(|| goes_on(&mut second[0], "UPDATE t0 SET by = 2 WHERE id = 1"));
         std::thread::sleep(SOON);
         run(&mut first[0], "COMMIT");
-        assert!(waits.join().expect("no panic"), "it gave up");
+        assert!(waits.join().expect("thread should not panic"), "the waiting transaction was aborted");
     });
 }
 
-/// What has failed is undone, and its locks are free, before its client says anything: whoever gives up may be slow to notice.
+/// Checks that a failed transaction releases its locks before its client sends ROLLBACK, because a deadlock victim may
+/// be slow to react.
 fn a_failed_transaction_holds_nobody_up(server: &dyn Server, place: &str) {
     let (mut failed, mut other) = (connect(server), connect(server));
     run(&mut failed, &format!("CREATE TABLE t (id int PRIMARY KEY, n int) {place}"));

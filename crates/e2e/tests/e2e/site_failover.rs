@@ -1,5 +1,7 @@
-//! A database that dies between the decision on a commit and its application there: the client hears of the decision at once, nobody waits for the database, and the commit
-//! reaches whatever server takes its place. Until then nobody sees the half that is there.
+//! Tests in which an external database fails after the commit decision but before it applies the commit.
+//!
+//! The client gets the decision immediately, no transaction waits for the failed database, and the commit is applied on
+//! the server that replaces it. Until then, no query sees a partial commit.
 
 use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::forwarder::Forwarder;
@@ -10,31 +12,31 @@ use atoll_e2e::wire::{Client, Error};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// For what has nothing to wait for.
+/// The time limit for operations that must not block.
 const SOON: Duration = Duration::from_secs(5);
 
-/// For what happens in the background.
+/// The time limit for background work.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A row at each site.
+/// A query that reads one row from each site.
 const BOTH: &str = "SELECT here.n, there.n FROM here JOIN there USING (id)";
 
-/// What changes both.
+/// Statements that update the row on each site.
 const CHANGES: [&str; 2] = ["UPDATE here SET n = n + 1", "UPDATE there SET n = n + 1"];
 
-/// Atoll over two databases, of which the second is reached by an address that can lead elsewhere.
+/// Atoll with two external databases. The second is reached through a forwarder that can be redirected.
 struct World {
     atoll: Atoll,
     _near: PostgreSql,
-    /// Where the second one is.
+    /// The real address of the second database.
     far: SocketAddr,
     way: Forwarder,
 }
 
 impl World {
-    /// `url`: how that address is used.
+    /// Starts the fixture. `url` builds the second site's URL from the forwarder's address.
     fn start(far: SocketAddr, engine: &str, url: impl Fn(SocketAddr) -> String) -> (World, Client) {
-        let way = Forwarder::to(far).expect("a free port");
+        let way = Forwarder::to(far).expect("forwarder should bind a port");
         let (atoll, near) = (Atoll::start(), PostgreSql::start());
         let mut client = connect(&atoll);
         run(&mut client, &format!("CREATE SITE near ENGINE postgres OPTIONS (url '{}')", near.url()));
@@ -50,32 +52,34 @@ impl World {
         Self::start(server.address(), "postgres", |at| format!("postgres://postgres@{at}/postgres"))
     }
 
-    /// Commits changes; the second site is gone when it is told to, in these words. How long the client has waited.
+    /// Commits `changes`, and breaks the connection to the second site just before `command` reaches it. Returns how
+    /// long COMMIT took.
     fn commit(&self, client: &mut Client, changes: &[&str], told: &'static str) -> Duration {
         run(client, "BEGIN");
         changes.iter().for_each(|sql| run(client, sql));
         self.way.break_before(told);
         let began = Instant::now();
         run(client, "COMMIT");
-        assert!(self.way.is_broken(), "the site was never told {told}");
+        assert!(self.way.is_broken(), "{told} was never sent to the site");
         began.elapsed()
     }
 }
 
-/// Asks again and again.
+/// Polls until the condition holds, and panics on timeout.
 fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "not so: {what}");
+        assert!(began.elapsed() < PATIENCE, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Whether a query shows the commit. If not, it fails, as the site is down: a half of it is never shown.
+/// Returns true if a query sees the commit, and false if it fails because the site is down. Panics if it sees a partial
+/// commit.
 fn is_shown(client: &mut Client) -> bool {
     match client.query(BOTH) {
         Ok(reply) => {
-            assert_eq!(reply.rows, [vec![Some("1".to_owned()); 2]], "half of a commit");
+            assert_eq!(reply.rows, [vec![Some("1".to_owned()); 2]], "query saw a partial commit");
             true
         }
         Err(Error::Sql { sqlstate, .. }) if sqlstate == "08006" => false,
@@ -83,7 +87,8 @@ fn is_shown(client: &mut Client) -> bool {
     }
 }
 
-/// The address leads to the standby before that is promoted: it has what was prepared, but does not list it yet.
+/// Redirects the site to the standby before promoting it. Until then, the standby has the prepared transaction but does
+/// not list it.
 fn a_commit_reaches_the_standby(restarts: bool) {
     let primary = PostgreSql::start();
     let standby = Standby::of(&primary);
@@ -99,7 +104,7 @@ fn a_commit_reaches_the_standby(restarts: bool) {
         world.atoll.restart().unwrap_or_else(|e| panic!("{e}"));
     }
     let mut client = connect(&world.atoll);
-    assert!(!is_shown(&mut client), "the standby cannot show it yet");
+    assert!(!is_shown(&mut client), "the commit cannot be visible before promotion");
     standby.promote();
     eventually("the commit reaches the site", || is_shown(&mut client));
     assert_eq!(rows(&mut connect(&standby), "SELECT count(*) FROM pg_prepared_xacts"), ["0"]);
@@ -115,7 +120,7 @@ fn a_commit_reaches_the_standby_without_a_restart() {
     a_commit_reaches_the_standby(false);
 }
 
-/// It can be read. It takes no writes, and does not know what is prepared.
+/// A standby serves reads, but rejects writes and cannot list prepared transactions.
 #[test]
 fn a_standby_is_a_site_that_is_only_read() {
     let primary = PostgreSql::start();
@@ -127,16 +132,17 @@ fn a_standby_is_a_site_that_is_only_read() {
     assert_eq!(rows(&mut client, BOTH), ["0,0"]);
 
     world.way.lead_to(standby.address());
-    eventually("the standby is read", || client.query("SELECT sum(n) FROM there").is_ok());
+    eventually("the standby serves reads", || client.query("SELECT sum(n) FROM there").is_ok());
     assert_eq!(refused(&mut client, "UPDATE there SET n = 2").0, "25006");
     let problems = "SELECT site, problem IS NOT NULL FROM atoll.in_doubt";
-    assert_eq!(rows(&mut client, problems), ["far,t"], "nobody knows what is prepared there");
+    assert_eq!(rows(&mut client, problems), ["far,t"], "a standby cannot list prepared transactions");
     drop(primary);
     standby.promote();
     eventually("the site is back", || client.query("UPDATE there SET n = 2").is_ok());
 }
 
-/// Neither the client that commits waits for the site, nor others for what the transaction held.
+/// Checks that the committing client does not wait for the failed site, and that other transactions do not wait for its
+/// locks.
 fn nobody_waits_for_a_site_that_is_gone(world: &World, mut client: Client, told: &'static str) {
     run(
         &mut client,
@@ -146,11 +152,11 @@ fn nobody_waits_for_a_site_that_is_gone(world: &World, mut client: Client, told:
     run(&mut client, "INSERT INTO copied VALUES (1, 0)");
     for changes in [&CHANGES[..], &["UPDATE copied SET n = n + 1"]] {
         let took = world.commit(&mut client, changes, told);
-        assert!(took < SOON, "{changes:?}: the client was told after {took:?}");
+        assert!(took < SOON, "{changes:?}: COMMIT took {took:?}");
         let began = Instant::now();
         run(&mut client, "UPDATE here SET n = n + 1");
         run(&mut client, "UPDATE copied SET n = n + 1");
-        assert!(began.elapsed() < SOON, "{changes:?}: others have waited for {:?}", began.elapsed());
+        assert!(began.elapsed() < SOON, "{changes:?}: later transactions waited {:?}", began.elapsed());
 
         world.way.lead_to(world.far);
         let copies = "SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'";
@@ -169,21 +175,21 @@ fn nobody_waits_for_postgresql() {
 
 #[test]
 fn nobody_waits_for_mariadb() {
-    let mut far = MariaDb::start(&[]).expect("a private MariaDB");
-    far.fresh_database().expect("a database");
+    let mut far = MariaDb::start(&[]).expect("MariaDB should start");
+    far.fresh_database().expect("should create a database");
     let url = |at: SocketAddr| format!("mysql://{}:{}@{at}/test0", mariadb::USER, mariadb::PASSWORD);
     let (world, client) = World::start(far.address(), "mysql", url);
     nobody_waits_for_a_site_that_is_gone(&world, client, "XA COMMIT");
 }
 
-/// A server that takes no writes may be a replica that is behind: what it does not list may be prepared all the same.
+/// A read-only server may be a lagging replica, so it may not list every prepared transaction.
 #[test]
 fn a_read_only_mariadb_does_not_know_what_is_prepared() {
-    let mut server = MariaDb::start(&[]).expect("a private MariaDB");
-    let url = server.fresh_database().expect("a database");
+    let mut server = MariaDb::start(&[]).expect("MariaDB should start");
+    let url = server.fresh_database().expect("should create a database");
     server.set("read-only=1".to_owned());
     server.crash();
-    server.start_again().expect("it starts again");
+    server.start_again().expect("MariaDB should restart");
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE s ENGINE mysql OPTIONS (url '{url}')"));

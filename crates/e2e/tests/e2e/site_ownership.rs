@@ -1,7 +1,7 @@
-//! Copied, moved and restored data directories, and database sites that come back empty or restored.
+//! Tests for copied, moved and restored data directories, and for external databases that return empty or restored.
 //!
-//! Invariant under test: a copy never harms the sites of a running server, and a site that has lost data never
-//! answers as if it had not.
+//! Invariant: a copied data directory never damages the sites of a running server, and a site that has lost data never
+//! returns incomplete results.
 
 use atoll_e2e::asking::{becomes, connect, refused, rows, run};
 use atoll_e2e::mariadb::MariaDb;
@@ -16,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const REPLICAS_NOT_SERVING: &str =
     "SELECT count(*) FROM atoll.replicas WHERE table_name = 'pair' AND state <> 'serving'";
 
-/// Starts a server with the database site `s`. Table `single` is stored only there; `pair` is also stored locally.
+/// Starts a server with the external database `s`. Table `single` is stored only there, and `pair` is also stored
+/// locally.
 fn start(engine: &str, url: &str) -> (Atoll, Client) {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
@@ -34,8 +35,8 @@ fn start(engine: &str, url: &str) -> (Atoll, Client) {
 }
 
 fn copy_directory(from: &Path, to: &Path) {
-    std::fs::remove_dir_all(to).expect("the directory is removed");
-    assert!(Command::new("cp").arg("-R").arg(from).arg(to).status().expect("cp runs").success());
+    std::fs::remove_dir_all(to).expect("should remove the directory");
+    assert!(Command::new("cp").arg("-R").arg(from).arg(to).status().expect("cp should run").success());
 }
 
 /// Returns a stopped server whose data directory is a copy of the original's.
@@ -44,7 +45,7 @@ fn copy_of(original: &Atoll) -> Atoll {
     copy.kill();
     let signal = |name: &str| {
         if let Some(id) = original.process_id() {
-            Command::new("kill").args([name, &id.to_string()]).status().expect("kill runs");
+            Command::new("kill").args([name, &id.to_string()]).status().expect("kill should run");
         }
     };
     signal("-STOP");
@@ -66,7 +67,7 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Returns the name of a transaction of the server's first run, and the name of its branch at site `s`.
+/// Returns a transaction name from the server's first incarnation, and the name of its branch at site `s`.
 fn transaction_names(client: &mut Client) -> (String, String) {
     becomes(client, "SELECT count(*) > 0 FROM atoll.transactions_log", &["t"]);
     let logged = rows(client, "SELECT transaction_name FROM atoll.transactions_log LIMIT 1").remove(0);
@@ -80,12 +81,12 @@ fn prepare(there: &mut Client, name: &str) {
     run(there, &format!("BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION '{name}'"));
 }
 
-/// The name of the site's table for `pair`.
+/// Returns the name of the site's table for `pair`.
 fn pair_table(client: &mut Client) -> String {
     format!("f{}", rows(client, "SELECT fragment_id FROM atoll.replicas WHERE table_name = 'pair'").remove(0))
 }
 
-/// Starts a copy next to the original, and checks that only the original can use the site.
+/// Starts a copy alongside the original, and checks that only the original can use the site.
 fn assert_copy_is_refused(original: &Atoll) {
     let mut copy = copy_of(original);
     let mut client = restart(&mut copy);
@@ -113,8 +114,8 @@ fn a_copy_leaves_a_postgresql_site_alone() {
 
 #[test]
 fn a_copy_leaves_a_mysql_site_alone() {
-    let mut server = MariaDb::start(&[]).expect("a private MariaDB");
-    let (original, _client) = start("mysql", &server.fresh_database().expect("a database"));
+    let mut server = MariaDb::start(&[]).expect("MariaDB should start");
+    let (original, _client) = start("mysql", &server.fresh_database().expect("should create a database"));
     assert_copy_is_refused(&original);
 }
 
@@ -122,7 +123,7 @@ fn a_copy_leaves_a_mysql_site_alone() {
 fn a_moved_directory_takes_its_site_over() {
     let server = PostgreSql::start();
     let (mut first, _client) = start("postgres", &server.url());
-    first.terminate().expect("an orderly stop");
+    first.terminate().expect("server should stop cleanly");
     let mut second = copy_of(&first);
     run(&mut restart(&mut second), "INSERT INTO single VALUES (2)");
     second.kill();
@@ -134,10 +135,10 @@ fn a_moved_directory_takes_its_site_over() {
 fn a_restored_directory_rebuilds_its_replicas_from_the_newer_site() {
     let server = PostgreSql::start();
     let (mut atoll, _) = start("postgres", &server.url());
-    atoll.terminate().expect("an orderly stop");
+    atoll.terminate().expect("server should stop cleanly");
     let backup = copy_of(&atoll);
     run(&mut restart(&mut atoll), "DELETE FROM pair WHERE id > 5");
-    atoll.terminate().expect("an orderly stop");
+    atoll.terminate().expect("server should stop cleanly");
     copy_directory(&backup.data(), &atoll.data());
 
     let mut client = restart(&mut atoll);
@@ -153,7 +154,7 @@ fn a_restored_directory_leaves_newer_transactions_to_the_administrator() {
     let server = PostgreSql::start();
     let (mut original, mut client) = start("postgres", &server.url());
     let (transaction, branch) = transaction_names(&mut client);
-    original.terminate().expect("an orderly stop");
+    original.terminate().expect("server should stop cleanly");
     let mut restored = copy_of(&original);
     run(&mut restart(&mut original), "INSERT INTO single VALUES (2)");
     original.kill();
@@ -201,10 +202,10 @@ fn an_emptied_postgresql_site_is_rebuilt() {
 
 #[test]
 fn an_emptied_mysql_site_is_rebuilt() {
-    let mut server = MariaDb::start(&[]).expect("a private MariaDB");
-    let (_atoll, mut client) = start("mysql", &server.fresh_database().expect("a database"));
+    let mut server = MariaDb::start(&[]).expect("MariaDB should start");
+    let (_atoll, mut client) = start("mysql", &server.fresh_database().expect("should create a database"));
     let count = format!("SELECT count(*) FROM {}", pair_table(&mut client));
-    server.query("app", "DROP DATABASE test0; CREATE DATABASE test0").expect("the database is emptied");
+    server.query("app", "DROP DATABASE test0; CREATE DATABASE test0").expect("should empty the database");
     assert_loss_is_handled(&mut client, "20", || server.query("test0", &count).ok()?.pop());
 }
 
@@ -214,8 +215,8 @@ fn a_restored_site_is_not_read() {
     server.fresh_database();
     let (mut atoll, mut client) = start("postgres", &server.url());
     let table = pair_table(&mut client);
-    let mut admin = Client::connect(server.address(), "postgres", "postgres").expect("a connection");
-    atoll.terminate().expect("an orderly stop");
+    let mut admin = Client::connect(server.address(), "postgres", "postgres").expect("should connect");
+    atoll.terminate().expect("server should stop cleanly");
     run(&mut admin, "CREATE DATABASE backup TEMPLATE test0");
     run(&mut restart(&mut atoll), "INSERT INTO pair VALUES (21, 21)");
     atoll.kill();

@@ -1,4 +1,4 @@
-//! Databases that are set up, or have come to be, otherwise than most: as sites they do the same.
+//! Tests that external databases with an unusual configuration or state behave like any other site.
 
 use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::forwarder::Forwarder;
@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Atoll with a PostgreSQL site `s`.
+/// Starts Atoll with a PostgreSQL site `s`.
 fn over(url: &str) -> (Atoll, Client) {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
@@ -19,7 +19,7 @@ fn over(url: &str) -> (Atoll, Client) {
     (atoll, client)
 }
 
-/// What sessions are like does not depend on who is in between, nor on what the server would have them be.
+/// Atoll's session settings depend neither on a connection pooler nor on the server's defaults.
 #[test]
 fn sessions_are_the_same_behind_pgbouncer() {
     let server = PostgreSql::start();
@@ -33,7 +33,7 @@ fn sessions_are_the_same_behind_pgbouncer() {
     ] {
         run(&mut there, &format!("ALTER ROLE postgres SET {hostile}"));
     }
-    // A row of this table tells of the session that has inserted it.
+    // A trigger records the inserting session's settings in each row.
     for sql in [
         "CREATE TABLE told (id int PRIMARY KEY, session text)",
         "CREATE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
@@ -44,7 +44,7 @@ fn sessions_are_the_same_behind_pgbouncer() {
     ] {
         run(&mut there, sql);
     }
-    let pooler = PgBouncer::to(&server).expect("a private PgBouncer");
+    let pooler = PgBouncer::to(&server).expect("PgBouncer should start");
     for address in [server.address(), pooler.address()] {
         let (_atoll, mut client) = over(&format!("postgres://postgres@{address}/postgres"));
         run(
@@ -57,32 +57,33 @@ fn sessions_are_the_same_behind_pgbouncer() {
     }
 }
 
-/// Moves a server's count of transactions on, and freezes what is older, as years of use do.
+/// Freezes all rows and advances the server's next transaction ID to about `next`, simulating years of use.
 fn age(server: &mut PostgreSql, next: u32) {
     let data = PathBuf::from(rows(&mut connect(server), "SHOW data_directory").remove(0));
     for database in ["postgres", "template1", "template0"] {
-        let mut client = Client::connect(server.address(), "postgres", database).expect("a database");
+        let mut client =
+            Client::connect(server.address(), "postgres", database).expect("should connect to the database");
         run(&mut client, "VACUUM (FREEZE)");
     }
     run(&mut connect(server), "CHECKPOINT");
-    // It ends as it is asked to, and then there is nothing left to crash.
-    let id = server.process_id().expect("it runs").to_string();
-    Command::new("kill").args(["-INT", &id]).status().expect("a signal");
+    // Shut the server down cleanly first, so that `crash` only cleans up the process handle.
+    let id = server.process_id().expect("server should be running").to_string();
+    Command::new("kill").args(["-INT", &id]).status().expect("kill should run");
     let deadline = Instant::now() + Duration::from_secs(30);
     while data.join("postmaster.pid").exists() {
-        assert!(Instant::now() < deadline, "the server does not end");
+        assert!(Instant::now() < deadline, "the server did not shut down");
         std::thread::sleep(Duration::from_millis(10));
     }
     server.crash();
-    // What has become of so many transactions is written in each file there.
+    // The number of transaction statuses in each `pg_xact` file.
     const IN_A_FILE: u32 = 1 << 20;
     let file = next / IN_A_FILE;
     let (account, states) = (server_account().expect("accounts"), data.join(format!("pg_xact/{file:04X}")));
-    std::fs::write(&states, vec![0; IN_A_FILE as usize / 4]).expect("a file of the server's");
-    let programs = postgres_programs().expect("PostgreSQL is installed");
+    std::fs::write(&states, vec![0; IN_A_FILE as usize / 4]).expect("should write the pg_xact file");
+    let programs = postgres_programs().expect("PostgreSQL should be installed");
     let mut reset = Command::new(programs.join("pg_resetwal"));
     if let Some((uid, gid)) = account {
-        std::os::unix::fs::chown(&states, Some(uid), Some(gid)).expect("its owner");
+        std::os::unix::fs::chown(&states, Some(uid), Some(gid)).expect("should change the file's owner");
         reset.uid(uid).gid(gid);
     }
     let reset = reset.arg("-x").arg((file * IN_A_FILE + 100).to_string()).arg(&data).output().expect("pg_resetwal");
@@ -90,12 +91,12 @@ fn age(server: &mut PostgreSql, next: u32) {
     server.start_again().unwrap_or_else(|e| panic!("{e}"));
 }
 
-/// The number of the transaction that has made a row stays with it, and comes to be that of one that is yet to be.
+/// A row keeps its `xmin` after it is frozen, so after wraparound that value can appear to be in the future.
 #[test]
 fn rows_outlive_the_numbers_of_transactions() {
     let mut server = PostgreSql::start();
     run(&mut connect(&server), "ALTER DATABASE template0 ALLOW_CONNECTIONS true");
-    let way = Forwarder::to(server.address()).expect("a free port");
+    let way = Forwarder::to(server.address()).expect("forwarder should bind a port");
     let (_atoll, mut client) = over(&format!("postgres://postgres@{}/postgres", way.address()));
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (sites = 's')");
     run(&mut client, "INSERT INTO t SELECT g, 0 FROM generate_series(1, 3) g");
@@ -104,10 +105,10 @@ fn rows_outlive_the_numbers_of_transactions() {
         way.lead_to(server.address());
         let deadline = Instant::now() + Duration::from_secs(30);
         while client.query("SELECT n FROM t").is_err() {
-            assert!(Instant::now() < deadline, "the site does not come back");
+            assert!(Instant::now() < deadline, "the site did not become available again");
             std::thread::sleep(Duration::from_millis(20));
         }
-        // One row becomes young again each time, so that there are some of each age.
+        // Update one row in each round, so that the table has rows of every age.
         run(&mut client, "BEGIN");
         assert_eq!(rows(&mut client, "SELECT id FROM t WHERE n >= 0 FOR UPDATE").len(), 3);
         run(&mut client, &format!("UPDATE t SET n = n + 1 WHERE n >= 0 AND id = {}", round + 1));
@@ -116,7 +117,7 @@ fn rows_outlive_the_numbers_of_transactions() {
     assert_eq!(rows(&mut client, "SELECT id, n FROM t ORDER BY id"), ["1,1", "2,1", "3,0"]);
 }
 
-/// A constraint that does not hold for what was there before does not make a column free of NULLs (PostgreSQL 18).
+/// A NOT NULL constraint that is NOT VALID does not guarantee that the column has no NULLs (PostgreSQL 18).
 #[test]
 fn a_constraint_that_is_not_valid_is_none() {
     let server = PostgreSql::start();
@@ -138,7 +139,7 @@ fn a_constraint_that_is_not_valid_is_none() {
     run(&mut client, adopt);
 }
 
-/// Texts are equal if their bytes are, whatever collations their columns have.
+/// Text values are equal if their bytes are equal, regardless of their columns' collations.
 #[test]
 fn texts_of_different_collations_meet() {
     let server = PostgreSql::start();
@@ -174,11 +175,11 @@ fn texts_of_different_collations_meet() {
     }
 }
 
-/// A server has room for so many prepared statements of all its clients together. Whoever finds none is told which setting that is.
+/// MariaDB limits the total number of prepared statements. When the limit is reached, the error names the setting.
 #[test]
 fn few_prepared_statements() {
-    let mut server = MariaDb::start(&["max-prepared-stmt-count=0"]).expect("a private MariaDB");
-    let (atoll, url) = (Atoll::start(), server.fresh_database().expect("a database"));
+    let mut server = MariaDb::start(&["max-prepared-stmt-count=0"]).expect("MariaDB should start");
+    let (atoll, url) = (Atoll::start(), server.fresh_database().expect("should create a database"));
     let mut client = connect(&atoll);
     run(&mut client, &format!("CREATE SITE s ENGINE mysql OPTIONS (url '{url}')"));
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) WITH (sites = 's')");
@@ -187,21 +188,22 @@ fn few_prepared_statements() {
     assert!(message.contains("max_prepared_stmt_count"), "{message}");
 }
 
-/// `sslrootcert` names who must have signed the server's certificate. As for libpq, `require` leaves only its name out of account.
+/// The server's certificate must be signed by the CA in `sslrootcert`. As in libpq, `require` then skips only the host
+/// name check.
 #[test]
 fn an_authority_that_is_named_has_signed() {
     let mut server = PostgreSql::start();
     let data = PathBuf::from(rows(&mut connect(&server), "SHOW data_directory").remove(0));
     let (atoll, own, other) = (Atoll::start(), data.join("own"), data.join("other"));
     for directory in [&own, &other] {
-        let mut command = atoll_command().expect("the program");
+        let mut command = atoll_command().expect("atoll binary should be built");
         let made =
             command.args(["cert", "1", "db.example.com", "--dir"]).arg(directory).output().expect("certificates");
         assert!(made.status.success(), "{made:?}");
     }
     if let Some((uid, gid)) = server_account().expect("accounts") {
         for file in [own.clone(), own.join("node-1.pem"), own.join("node-1-key.pem")] {
-            std::os::unix::fs::chown(file, Some(uid), Some(gid)).expect("the server's account");
+            std::os::unix::fs::chown(file, Some(uid), Some(gid)).expect("should change the file's owner");
         }
     }
     for setting in ["ssl=on", "ssl_cert_file=own/node-1.pem", "ssl_key_file=own/node-1-key.pem"] {

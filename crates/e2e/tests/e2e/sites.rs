@@ -1,5 +1,5 @@
-//! Databases as sites, as their users see them: existing tables are adopted, one by one and by schema, sites are altered, transactions over
-//! several of them are seen and resolved, and no password is shown anywhere.
+//! End-to-end tests for external databases as sites: adopting tables, importing schemas, altering sites, and inspecting
+//! and resolving distributed transactions. No site password may ever be displayed.
 
 use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::server::{Atoll, Crash as _, PostgreSql, Server, atoll_command};
@@ -7,10 +7,10 @@ use atoll_e2e::wire::Client;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-/// Stands in every URL of a site; the servers trust everybody.
+/// The password in every site URL. The servers use trust authentication and ignore it.
 const PASSWORD: &str = "s3cret-of-the-site";
 
-/// Where options, statements and settings could be shown.
+/// The views that could expose options, statements or settings.
 const VIEWS: [&str; 15] = [
     "atoll.sites",
     "atoll.tables",
@@ -74,13 +74,13 @@ fn tables_that_are_there_become_fragments() {
     run(&mut client, "CREATE TABLE users_bj PARTITION OF users FOR VALUES IN ('bj') TABLESPACE beijing");
 
     assert_eq!(rows(&mut client, "SELECT count(*), min(name) FROM users"), ["100,Name 1"]);
-    // Over both servers, at once.
+    // One statement writes to both servers.
     run(&mut client, "INSERT INTO users VALUES ('h101', 'Ann', 'hk'), ('b1', 'Bo', 'bj')");
     run(&mut client, "UPDATE users SET name = 'Anne' WHERE uid = 'h101'");
     assert_eq!(rows(&mut hongkong, "SELECT name FROM users WHERE uid = 'h101'"), ["Anne"]);
     assert_eq!(refused(&mut client, "INSERT INTO users VALUES ('h1', 'again', 'bj')").0, "23505");
     assert_eq!(refused(&mut client, "INSERT INTO users VALUES ('m1', 'Marvin', 'mars')").0, "23514");
-    // Written by others at the site: seen at once.
+    // Changes made directly at the site are visible immediately.
     run(&mut hongkong, "UPDATE users SET name = 'Zoe' WHERE uid = 'h2'");
     assert_eq!(rows(&mut client, "SELECT name FROM users WHERE uid = 'h2'"), ["Zoe"]);
     assert_eq!(refused(&mut client, "ALTER TABLE users ADD COLUMN age int").0, "0A000");
@@ -92,7 +92,7 @@ fn tables_that_are_there_become_fragments() {
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(rows(&mut hongkong, "SELECT uid FROM users"), ["h1"]);
 
-    // In one piece, with a CHECK that its rows do not fulfil.
+    // Adopt the table as a single fragment, first with a CHECK that its rows violate.
     let whole = |check: &str| {
         format!(
             "CREATE TABLE people (uid text PRIMARY KEY {check}, name varchar(40), region text NOT NULL) \
@@ -107,7 +107,7 @@ fn tables_that_are_there_become_fragments() {
         "CREATE TABLE twice (uid text PRIMARY KEY, name varchar(40), region text NOT NULL) \
          TABLESPACE hongkong OPTIONS (table 'public.users')",
     );
-    assert!(message.contains("adopted already"), "{message}");
+    assert!(message.contains("already adopted"), "{message}");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn schemas_are_imported() {
     );
     assert_eq!(refused(&mut client, "INSERT INTO customers (email) VALUES ('a@x')").0, "23505");
     assert_eq!(refused(&mut client, "INSERT INTO customers (email) VALUES (NULL)").0, "23502");
-    // The site keeps its own foreign key.
+    // The site enforces its own foreign key.
     assert_eq!(refused(&mut client, "INSERT INTO orders (customer, total) VALUES (99, 1)").0, "23503");
     run(&mut client, "INSERT INTO orders (customer, total) VALUES (1, 12.5)");
     assert_eq!(
@@ -181,7 +181,7 @@ fn sites_are_altered_and_passwords_are_not_shown() {
     let altered = "SELECT count(*) > 0 FROM pg_stat_activity WHERE application_name = 'altered'";
     assert_eq!(rows(&mut connect(&world.hongkong), altered), ["t"]);
 
-    // Nothing that anybody can read has it.
+    // The password must not appear in any error, view, setting or log line.
     for view in VIEWS {
         let shown = rows(&mut client, &format!("SELECT * FROM {view}"));
         told.extend(shown);
@@ -189,7 +189,7 @@ fn sites_are_altered_and_passwords_are_not_shown() {
     told.extend(rows(&mut client, "SHOW ALL"));
     told.push(std::fs::read_to_string(world.atoll.log()).unwrap_or_else(|e| panic!("{e}")));
     if let Some(shown) = told.iter().find(|text| text.contains(PASSWORD)) {
-        panic!("a password is shown: {shown}");
+        panic!("a password was exposed: {shown}");
     }
 }
 
@@ -239,7 +239,7 @@ fn transactions_are_seen_and_resolved() {
     let cluster = name.split('_').nth(1).unwrap_or_else(|| panic!("{name}")).to_owned();
     assert_eq!(rows(&mut client, "SELECT count(*) FROM atoll.in_doubt"), ["0"]);
 
-    // As another node of the cluster, which is gone, would have left it.
+    // Simulate a prepared transaction left behind by another node that has failed.
     let left = format!("atoll_{cluster}_9-1_1");
     let mut hongkong = connect(&world.hongkong);
     let site = rows(&mut client, "SELECT site_id FROM atoll.sites WHERE name = 'hongkong'").remove(0);
@@ -260,7 +260,7 @@ fn transactions_are_seen_and_resolved() {
     assert_eq!(again.status.code(), Some(1), "{again:?}");
     assert_eq!(rows(&mut client, "SELECT reason FROM atoll.transactions_log LIMIT 1"), ["resolved by hand"]);
 
-    // The log outlives the process; a site that is down is told of.
+    // The transaction log survives a restart, and a site that is down is reported.
     world.atoll.kill();
     world.atoll.restart().unwrap_or_else(|e| panic!("{e}"));
     world.beijing.crash();
@@ -288,7 +288,10 @@ fn a_server_that_takes_no_prepared_transactions() {
     run(&mut client, "CREATE TABLE t_hk PARTITION OF t FOR VALUES IN ('hk') TABLESPACE hongkong");
     run(&mut client, "INSERT INTO t VALUES (1, 'p'), (2, 'p')");
     let (sqlstate, message) = refused(&mut client, "INSERT INTO t VALUES (3, 'p'), (3, 'hk')");
-    assert_eq!((sqlstate.as_str(), message.as_str()), ("55000", "site \"plain\" takes no prepared transactions"));
+    assert_eq!(
+        (sqlstate.as_str(), message.as_str()),
+        ("55000", "prepared transactions are disabled at site \"plain\"")
+    );
     assert_eq!(rows(&mut client, "SELECT count(*) FROM t"), ["2"]);
     drop(world);
 }
@@ -307,7 +310,7 @@ fn more_clients_than_connections_get_through() {
             let world = &world;
             scope.spawn(move || {
                 let mut client = connect(&world.atoll);
-                // Half of them come from the other side.
+                // Half of the clients access the sites in the opposite order.
                 let mut tables = ["west", "east"];
                 tables.rotate_left(id % 2);
                 for _ in 0..10 {
@@ -318,7 +321,7 @@ fn more_clients_than_connections_get_through() {
             });
         }
     });
-    // Who waits for a connection for ever gives up after 30 s.
+    // A deadlock on the connection pools would last until the 30 s timeout.
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
     assert_eq!(rows(&mut client, "SELECT sum(l.n), sum(r.n) FROM west l JOIN east r USING (id)"), ["120,120"]);
 }

@@ -1,9 +1,10 @@
-//! The scripts of `tests/slt`, under every layout and on PostgreSQL.
+//! Runs the scripts in `tests/slt` on PostgreSQL and on Atoll under each layout.
 //!
-//! By default every script runs on PostgreSQL, on one site, and under a third of the other layouts. With
+//! By default, every script runs on PostgreSQL, on one site, and under a third of the other layouts. With
 //! `ATOLL_TEST_THOROUGH` or `ATOLL_SLT`, it runs under all of them.
 //!
-//! `ATOLL_SLT=name` runs the scripts whose path contains it; `ATOLL_SLT_BLESS=1` with the test `postgres` rewrites expectations.
+//! `ATOLL_SLT=name` runs only the scripts whose path contains `name`. Running the test `postgres` with
+//! `ATOLL_SLT_BLESS=1` rewrites the expected results.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::layout::Layout;
@@ -14,8 +15,9 @@ use atoll_e2e::wire::Protocol;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-/// What does not answer as PostgreSQL yet: `tests/slt/known-failures.txt`, lines of layouts, script, statement, separated by tabs.
-/// A failure that is not in the list fails the test, and so does an entry that has come to pass: the list only shrinks.
+/// Returns the known differences from PostgreSQL for a layout, from `tests/slt/known-failures.txt`. Each line has the
+/// layouts, script and statement, separated by tabs. The test fails on an unlisted failure and also on a listed
+/// statement that passes, so the list cannot become stale.
 fn known(label: &str, run: &[PathBuf]) -> BTreeSet<(String, String)> {
     let path = atoll_e2e::repository().join("tests/slt/known-failures.txt");
     let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
@@ -46,28 +48,31 @@ fn report(label: &str, run: &[PathBuf], count: usize, failures: &[Failure]) {
     let passing: Vec<_> = known.difference(&failed).collect();
     assert!(count > 0, "no record was run");
     assert!(new.is_empty(), "{} of {count} records failed under layout {label}", new.len());
-    assert!(passing.is_empty(), "these pass now: take them off tests/slt/known-failures.txt: {passing:#?}");
+    assert!(
+        passing.is_empty(),
+        "these statements now pass; remove them from tests/slt/known-failures.txt: {passing:#?}"
+    );
 }
 
 fn on_atoll(layout: Layout, protocol: Protocol) {
     on_sites(layout, protocol, Vec::new);
 }
 
-/// The scripts for a layout.
+/// Returns the scripts to run under a layout.
 fn scripts_for(layout: Layout, protocol: Protocol) -> Vec<PathBuf> {
     let is_reference = layout == Layout::OneSite && protocol == Protocol::Simple;
     let takes_all = is_reference || atoll_e2e::is_thorough() || std::env::var_os("ATOLL_SLT").is_some();
     let offset = layout as usize + protocol as usize;
     let is_taken = |(position, path): &(usize, PathBuf)| {
         let script = Script::read(path);
-        // A script that is about particular layouts always runs under them.
+        // A script that targets particular layouts always runs under them.
         let is_sampled = (position + offset).is_multiple_of(3) || !script.is_for(Layout::OneSite);
         script.is_for(layout) && (takes_all || is_sampled)
     };
     scripts().into_iter().enumerate().filter(is_taken).map(|(_, path)| path).collect()
 }
 
-/// Runs the scripts, each on a server of its own that `start` makes.
+/// Runs each script on a new server created by `start`.
 fn on_fresh<S: Server>(
     layout: Layout,
     protocol: Protocol,
@@ -89,7 +94,8 @@ fn on_fresh<S: Server>(
     report(&label, &run, count, &failures);
 }
 
-/// `databases`: gives fresh ones for each script, which are the first of its sites.
+/// Runs the scripts on Atoll. `databases` returns the URLs of fresh databases for each script, which become its first
+/// sites.
 fn on_sites(layout: Layout, protocol: Protocol, databases: impl FnMut() -> Vec<String>) {
     on_fresh(layout, protocol, Atoll::start, databases);
 }
@@ -178,11 +184,11 @@ fn database(server: &mut PostgreSql) -> String {
 }
 
 fn mariadb() -> MariaDb {
-    MariaDb::start(&[]).unwrap_or_else(|e| panic!("a private MariaDB: {e}"))
+    MariaDb::start(&[]).unwrap_or_else(|e| panic!("could not start MariaDB: {e}"))
 }
 
 fn mariadb_database(server: &mut MariaDb) -> String {
-    server.fresh_database().unwrap_or_else(|e| panic!("a database: {e}"))
+    server.fresh_database().unwrap_or_else(|e| panic!("could not create a database: {e}"))
 }
 
 #[test]
@@ -207,7 +213,7 @@ fn an_engine_of_each_kind() {
     on_sites(Layout::Engines, Protocol::Simple, || vec![database(&mut postgres), mariadb_database(&mut mariadb)]);
 }
 
-/// The scripts' tables are small, so on embedded sites the planner would see few of their queries.
+/// The scripts' tables are small, so with embedded sites most of their queries would otherwise bypass the planner.
 #[test]
 fn without_small_plans() {
     on_fresh(Layout::Hash, Protocol::Simple, || Atoll::start().with_setting("SET atoll.small_plans = off"), Vec::new);

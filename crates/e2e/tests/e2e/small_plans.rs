@@ -1,4 +1,5 @@
-//! Queries over few rows answer as PostgreSQL does, whichever access path, order of joins and number of first rows a run chooses.
+//! Tests that small plans return the same results as PostgreSQL, whichever access path, join order and row limit an
+//! execution chooses.
 
 use atoll_e2e::asking::{connect, run};
 use atoll_e2e::server::{Atoll, PostgreSql};
@@ -10,7 +11,7 @@ INSERT INTO o SELECT i, CASE WHEN i % 100 > 0 THEN i * 7 % 300 END, CASE WHEN i 
 INSERT INTO i SELECT i / 3, i % 3, i % 11 FROM generate_series(3, 9000) g(i) WHERE i % 15 > 3;
 CREATE INDEX ON o (c, at); CREATE INDEX ON o (at)";
 
-/// Each has one answer for a number, or NULL, as `$1`.
+/// Queries with a deterministic result for any number or NULL as `$1`.
 const QUERIES: &[&str] = &[
     "SELECT id FROM o WHERE c = $1 ORDER BY id DESC LIMIT 10",
     "SELECT at FROM o WHERE c = $1 ORDER BY at DESC LIMIT 3 OFFSET 2",
@@ -63,7 +64,7 @@ fn they_answer_as_postgresql_does() {
                     );
                 }
             }
-            assert!(atoll.metric(ANSWERED) > before, "no small plan has answered {query} {options}");
+            assert!(atoll.metric(ANSWERED) > before, "no small plan was used for {query} {options}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Results that must not depend on a rolled-back definition, or on which session refreshes a materialized view.
+//! Tests that results depend neither on rolled-back DDL nor on which session refreshes a materialized view.
 
 use atoll_e2e::asking::{becomes, connect, rows, run};
 use atoll_e2e::cluster::Cluster;
@@ -61,7 +61,7 @@ fn a_refresh_uses_the_settings_of_the_creating_session() {
     run(&mut utc, "REFRESH MATERIALIZED VIEW automatic");
     assert_eq!(rows(&mut utc, "SELECT day, parsed FROM automatic"), ["2024-06-01,2001-01-02"]);
 
-    // Without the option `refresh`, the refreshing session decides, as in PostgreSQL.
+    // Without the `refresh` option, the refreshing session's settings apply, as in PostgreSQL.
     run(&mut utc, "REFRESH MATERIALIZED VIEW manual");
     assert_eq!(rows(&mut utc, "SELECT day, parsed FROM manual"), ["2024-05-31,2001-02-01"]);
 }

@@ -1,6 +1,8 @@
-//! TPC-H at a small scale: all 22 queries, with the specification's validation parameters, answered as PostgreSQL answers them.
+//! Runs all 22 TPC-H queries at a small scale with the specification's validation parameters, and compares the results
+//! with PostgreSQL's.
 //!
-//! The rows travel by COPY. Without LIMIT, ties decide nothing; rows are compared as a set, numbers as numbers.
+//! The data is loaded with COPY. The queries have no LIMIT, so ties do not affect the results. Rows are compared
+//! regardless of order, and numbers are compared numerically.
 
 use atoll_e2e::compare::{Kind, same_rows, written_row};
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
@@ -30,7 +32,7 @@ const PARAMETERS: [&[&str]; 22] = [
     &["1996-01-01"],
     &["Brand#45", "MEDIUM POLISHED", "49", "14", "23", "45", "19", "3", "36", "9"],
     &["Brand#23", "MED BOX"],
-    // 300 keeps nothing at this scale.
+    // The specification's value of 300 selects no rows at this scale.
     &["250"],
     &["Brand#12", "Brand#23", "Brand#34", "1", "10", "20"],
     &["forest", "1994-01-01", "CANADA"],
@@ -38,7 +40,7 @@ const PARAMETERS: [&[&str]; 22] = [
     &["13", "31", "23", "29", "30", "18", "17"],
 ];
 
-/// Tables, their columns, and how they are laid out over three sites.
+/// Each table's name, columns and placement over three sites.
 const TABLES: [(&str, &str, &str); 8] = [
     ("region", "r_regionkey bigint PRIMARY KEY, r_name varchar(25), r_comment varchar(152)", REPLICATED),
     (
@@ -80,7 +82,7 @@ const TABLES: [(&str, &str, &str); 8] = [
 
 const REPLICATED: &str = "WITH (sites = 's1, s2, s3', replication = 'all')";
 
-/// The rows of a table as CSV.
+/// Returns the rows of a table as CSV.
 fn rows(table: &str) -> String {
     fn lines(rows: impl Iterator<Item = impl std::fmt::Display>) -> String {
         rows.fold(String::new(), |mut text, row| {
@@ -102,15 +104,15 @@ fn rows(table: &str) -> String {
         "customer" => generate!(CustomerGenerator, CustomerCsv),
         "orders" => generate!(OrderGenerator, OrderCsv),
         "lineitem" => generate!(LineItemGenerator, LineItemCsv),
-        other => unreachable!("{other} is no table of TPC-H"),
+        other => unreachable!("{other} is not a TPC-H table"),
     }
 }
 
 fn load(server: &dyn Server, spread: bool) -> Client {
-    let mut client = server.connect().expect("a new server answers");
+    let mut client = server.connect().expect("should connect");
     if spread {
         for n in 1..=3 {
-            client.query(&format!("CREATE SITE s{n} ENGINE embedded")).expect("a site");
+            client.query(&format!("CREATE SITE s{n} ENGINE embedded")).expect("CREATE SITE should succeed");
         }
     }
     for (table, columns, layout) in TABLES {
@@ -124,10 +126,12 @@ fn load(server: &dyn Server, spread: bool) -> Client {
     client
 }
 
-/// The statements of a query; the one that answers is marked.
+/// Returns the statements of a query, each with a flag that is true if it returns the result.
 fn statements(number: usize) -> Vec<(String, bool)> {
-    let mut text =
-        query(number as i32).expect("one of 22").replace(" day (3)", " day").replace("revenue:s", "revenue0");
+    let mut text = query(number as i32)
+        .expect("query number should be between 1 and 22")
+        .replace(" day (3)", " day")
+        .replace("revenue:s", "revenue0");
     for (n, value) in PARAMETERS[number - 1].iter().enumerate().rev() {
         text = text.replace(&format!(":{}", n + 1), value);
     }
@@ -139,7 +143,7 @@ fn statements(number: usize) -> Vec<(String, bool)> {
 }
 
 fn answer(client: &mut Client, number: usize) -> Result<Reply, String> {
-    let mut answer = Err("no statement answers".to_string());
+    let mut answer = Err("no statement returned rows".to_string());
     for (sql, answers) in statements(number) {
         let reply = client.query(&sql).map_err(|e| e.to_string());
         match reply {
@@ -173,7 +177,7 @@ fn compare(spread: bool) {
         if !same_rows(&kinds, &a, &b, false) {
             let first = |rows: &[String]| rows.iter().take(3).cloned().collect::<Vec<_>>().join("\n  ");
             wrong.push(format!(
-                "query {number}: PostgreSQL has {} rows, Atoll {}; the first ones\n  {}\nand\n  {}",
+                "query {number}: PostgreSQL returned {} rows and Atoll {}; the first rows are\n  {}\nand\n  {}",
                 a.len(),
                 b.len(),
                 first(&a),
@@ -181,7 +185,7 @@ fn compare(spread: bool) {
             ));
         }
     }
-    assert!(wrong.is_empty(), "{} of 22 differ:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(wrong.is_empty(), "{} of 22 queries differ:\n{}", wrong.len(), wrong.join("\n"));
 }
 
 #[test]
@@ -192,7 +196,7 @@ fn postgres_answers_with_rows() {
     let empty: Vec<usize> = (1..=22)
         .filter(|n| answer(&mut client, *n).unwrap_or_else(|e| panic!("query {n}: {e}")).rows.is_empty())
         .collect();
-    assert!(empty.is_empty(), "a query without rows shows nothing: {empty:?}");
+    assert!(empty.is_empty(), "these queries return no rows and so test nothing: {empty:?}");
 }
 
 #[test]

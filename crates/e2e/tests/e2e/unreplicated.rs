@@ -1,4 +1,4 @@
-//! Creating a table with a single replica gives a NOTICE in a cluster, and only there.
+//! Tests that creating a table with a single replica raises a NOTICE in a cluster, but not on a standalone server.
 
 use atoll_e2e::asking::{becomes, connect, run};
 use atoll_e2e::cluster::Cluster;

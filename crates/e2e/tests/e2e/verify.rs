@@ -1,4 +1,4 @@
-//! VERIFY and `atoll verify`, as their users see them: what is found, in which form, and with which exit status.
+//! End-to-end tests for VERIFY and `atoll verify`: their findings, output format and exit status.
 
 use atoll_e2e::asking::{connect, refused, rows, run};
 use atoll_e2e::server::{Atoll, PostgreSql, Server, atoll_command};
@@ -37,7 +37,7 @@ fn what_was_changed_behind_atolls_back() {
     run(&mut there, &format!("UPDATE atoll.{table} SET n = 0 WHERE id = 7"));
     assert_eq!(
         rows(&mut client, "VERIFY TABLE c")[0],
-        "c,c,hongkong,different,(id)=(7),1,n otherwise in the copy at site \"home\""
+        "c,c,hongkong,different,(id)=(7),1,n different in the replica on site \"home\""
     );
     let found = verify(&atoll, &["c"]);
     let shown = String::from_utf8_lossy(&found.stdout);

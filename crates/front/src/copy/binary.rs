@@ -1,6 +1,6 @@
-//! COPY in binary format: a signature, rows of sized values, a mark for the end.
+//! The binary COPY format: a header, rows of length-prefixed values, and a trailer.
 //!
-//! Invariant: as for the other formats, a row is decoded only once it is complete.
+//! Invariant: as in the other formats, a row is decoded only once it is complete.
 
 use super::decode::{CopyError, Decoder, MAX_RECORD};
 use crate::cells::Cell;
@@ -11,16 +11,16 @@ use atoll_model::{Error, ErrorKind, Result, Zone, round_seconds};
 use atoll_ports::session::ResultColumn;
 use std::borrow::Cow;
 
-/// What binary data begins with.
+/// The signature at the start of binary data.
 const SIGNATURE: &[u8; 11] = b"PGCOPY\n\xff\r\n\0";
-/// The signature, flags, and the length of an extension that no version has had.
+/// The size of the fixed header: the signature, the flags and the length of the header extension.
 const HEADER: usize = SIGNATURE.len() + 8;
-/// Flags that a reader has to know. None is known here: the one that was, said that rows have object ids.
+/// The flag bits that a reader must understand. None is supported; the only one ever defined meant that rows have OIDs.
 const CRITICAL: u32 = 0xffff_0000;
-/// Stands where the next row's number of fields would.
+/// The trailer, which takes the place of a row's field count.
 const END: i16 = -1;
 
-/// Writes what stands before the rows.
+/// Writes the header.
 pub(crate) fn begin(out: &mut Vec<u8>) {
     out.extend_from_slice(SIGNATURE);
     out.extend_from_slice(&[0; 8]);
@@ -29,7 +29,7 @@ pub(crate) fn begin(out: &mut Vec<u8>) {
 /// Writes one row.
 ///
 /// # Errors
-/// As [`write_field`].
+/// The errors of [`write_field`].
 pub(crate) fn row<'a>(
     columns: &[ResultColumn],
     cells: impl Iterator<Item = Cell<'a>>,
@@ -42,7 +42,7 @@ pub(crate) fn row<'a>(
     Ok(())
 }
 
-/// Writes what stands behind the rows.
+/// Writes the trailer.
 pub(crate) fn end(out: &mut Vec<u8>) {
     out.extend_from_slice(&END.to_be_bytes());
 }
@@ -51,14 +51,14 @@ fn broken(message: impl Into<Cow<'static, str>>) -> Error {
     Error::new(ErrorKind::BadCopyFormat, message)
 }
 
-/// The first bytes of what is left, which are taken off; `None`: they have not all come.
+/// Takes the first `N` bytes from `rest`, or returns `None` if there are fewer.
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     let (head, tail) = rest.split_first_chunk::<N>()?;
     *rest = tail;
     Some(*head)
 }
 
-/// The length of the row that the data begins with; `None`: its end has not come.
+/// Returns the length of the first row in `data`, or `None` if it is incomplete.
 fn row_length(data: &[u8], width: usize) -> Result<Option<usize>> {
     let mut rest = data;
     let Some(fields) = take(&mut rest).map(i16::from_be_bytes) else { return Ok(None) };
@@ -83,7 +83,7 @@ fn row_length(data: &[u8], width: usize) -> Result<Option<usize>> {
 }
 
 impl Decoder {
-    /// As [`Decoder::decode`]. All input is taken at once; what is not decoded yet is carried.
+    /// The binary variant of [`Decoder::decode`]. It consumes all input and buffers what it cannot decode yet.
     pub(super) fn decode_binary(&mut self, input: &mut &[u8]) -> Result<Option<RecordBatch>, CopyError> {
         let mut data = std::mem::take(&mut self.carry);
         data.extend_from_slice(std::mem::take(input));
@@ -94,7 +94,7 @@ impl Decoder {
         match decoded {
             Ok(true) => self.batch().map(Some),
             Ok(false) if self.carry.len() > MAX_RECORD => {
-                let error = Error::new(ErrorKind::ProgramLimit, format!("a record is longer than {MAX_RECORD} bytes"));
+                let error = Error::new(ErrorKind::ProgramLimit, format!("COPY row is longer than {MAX_RECORD} bytes"));
                 Err(self.locate(error, None, None))
             }
             Ok(false) => Ok(None),
@@ -102,7 +102,7 @@ impl Decoder {
         }
     }
 
-    /// Decodes complete rows from `at` on, and says whether a batch is full.
+    /// Decodes complete rows starting at `at`. Returns true if a batch is full.
     fn rows_of(&mut self, data: &[u8], at: &mut usize) -> Result<bool, CopyError> {
         if self.skip_header {
             let known = data.len().min(SIGNATURE.len());
@@ -144,7 +144,7 @@ impl Decoder {
         Ok(false)
     }
 
-    /// The fields of one row, whose lengths are right.
+    /// Decodes the fields of one row, whose lengths have been validated.
     fn binary_fields(&mut self, mut fields: &[u8]) -> Result<(), CopyError> {
         for column in 0..self.columns.len() {
             let length = take(&mut fields).map_or(-1, i32::from_be_bytes);
@@ -162,7 +162,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// As [`Decoder::finish`].
+    /// The binary variant of [`Decoder::finish`].
     pub(super) fn finish_binary(&mut self) -> Result<Option<RecordBatch>, CopyError> {
         if self.skip_header {
             return Err(self.locate(broken("COPY file signature not recognized"), None, None));

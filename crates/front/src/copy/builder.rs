@@ -1,6 +1,6 @@
-//! Column builders that take the text of a field.
+//! Column builders that parse the text of COPY fields.
 //!
-//! Invariant: all builders of a decoder hold equally many values between rows.
+//! Invariant: between rows, all builders of a decoder have the same length.
 
 use arrow_array::builder::{
     ArrayBuilder, BinaryBuilder, BooleanBuilder, Date32Builder, Decimal128Builder, Float32Builder, Float64Builder,
@@ -14,7 +14,7 @@ use atoll_model::text;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone, round_time, round_timestamp};
 use std::sync::Arc;
 
-/// Grows one column.
+/// A builder for one column.
 pub(super) enum Builder {
     Bool(BooleanBuilder),
     Int2(Int16Builder),
@@ -23,11 +23,11 @@ pub(super) enum Builder {
     Float4(Float32Builder),
     Float8(Float64Builder),
     Numeric(Decimal128Builder, Option<(u8, i8)>),
-    /// Everything that is carried as text and may have to be checked or brought into canonical form.
+    /// Any type that is stored as text. Its values may need validation or canonicalization.
     Text(StringBuilder, SqlType),
     Bytea(BinaryBuilder),
     Date(Date32Builder),
-    /// Times and timestamps with the digits of a second that the type declares.
+    /// A time, with the type's fractional second precision. The timestamp variants have one too.
     Time(Time64MicrosecondBuilder, Option<u8>),
     Timestamp(TimestampMicrosecondBuilder, Option<u8>),
     TimestampTz(TimestampMicrosecondBuilder, Option<u8>),
@@ -63,7 +63,7 @@ macro_rules! each {
 }
 
 impl Builder {
-    /// An empty column of the type.
+    /// Creates an empty builder for the given type.
     pub(super) fn new(ty: &SqlType) -> Builder {
         match ty {
             SqlType::Bool => Builder::Bool(BooleanBuilder::new()),
@@ -104,10 +104,10 @@ impl Builder {
         });
     }
 
-    /// Takes a field's text, from a session in this time zone.
+    /// Parses and appends a field, using the session's time zone.
     ///
     /// # Errors
-    /// What [`text::parse`] gives for the type.
+    /// The errors of [`text::parse`] for the type.
     #[inline]
     pub(super) fn push_text(&mut self, field: &str, zone: &Zone) -> Result<()> {
         match self {
@@ -121,7 +121,7 @@ impl Builder {
             Builder::Text(b, SqlType::Text) => b.append_value(field),
             Builder::Text(b, ty) => match text::parse(ty, field)? {
                 Value::Text(canonical) => b.append_value(canonical),
-                other => return Err(Error::internal(format!("{ty} was read as {other:?}"))),
+                other => return Err(Error::internal(format!("value of type {ty} was parsed as {other:?}"))),
             },
             Builder::Bytea(b) => b.append_value(text::parse_bytea(field)?),
             Builder::Date(b) => b.append_value(text::parse_date(field, zone)?),
@@ -141,10 +141,10 @@ impl Builder {
         Ok(())
     }
 
-    /// Takes a value of the column's type, or an element of an array.
+    /// Appends a value of the column's type, or an array element.
     ///
     /// # Errors
-    /// `Internal` for another type's.
+    /// `Internal` if the value has another type.
     pub(super) fn push_value(&mut self, value: Value) -> Result<()> {
         match (self, value) {
             (builder, Value::Null) => builder.push_null(),
@@ -166,7 +166,9 @@ impl Builder {
                 push_items(items, values, offsets)?;
                 nulls.append_non_null();
             }
-            (_, other) => return Err(Error::internal(format!("an array element was read as {other:?}"))),
+            (_, other) => {
+                return Err(Error::internal(format!("value {other:?} does not match the type of its column")));
+            }
         }
         Ok(())
     }
@@ -175,7 +177,7 @@ impl Builder {
         each!(self, b => ArrayBuilder::len(b), list(_items, offsets, _nulls) => offsets.len() - 1)
     }
 
-    /// The column so far; the builder is empty afterwards.
+    /// Builds the array and resets the builder.
     pub(super) fn finish(&mut self) -> ArrayRef {
         each!(self, b => Arc::new(b.finish()), list(items, offsets, nulls) => {
             let values = items.finish();

@@ -1,7 +1,7 @@
-//! `COPY … FROM STDIN`: bytes to records to fields to columns.
+//! Decodes `COPY … FROM STDIN` data into Arrow batches.
 //!
-//! Invariant: a record is decoded only once it is complete, so it does not matter where the client's messages end; what is
-//! held back is at most one incomplete record, bounded by [`MAX_RECORD`].
+//! Invariant: a record is decoded only once it is complete, so the result does not depend on message boundaries. At
+//! most one incomplete record is buffered, bounded by [`MAX_RECORD`].
 
 use super::builder::Builder;
 use crate::params::utf8;
@@ -11,23 +11,23 @@ use atoll_model::{Error, ErrorKind, Result, Zone};
 use atoll_ports::session::{CopyFormat, CopyOptions, ResultColumn};
 use std::borrow::Cow;
 
-/// Rows in a batch: enough for what it costs to hand one over, and for the engine to have several things to do with one at a time.
+/// Rows per batch. Large enough to amortize the per-batch overhead and to let the engine work in parallel.
 const BATCH_ROWS: usize = 8192;
-/// Bytes of input after which a batch is closed early: wide rows must not pile up.
+/// Input bytes after which a batch is closed early. Bounds memory use for wide rows.
 const BATCH_BYTES: usize = 16 << 20;
-/// Longest record.
+/// Maximum length of a record, in bytes.
 pub(super) const MAX_RECORD: usize = 256 << 20;
-/// Bytes without a line feed after which carriage returns are taken for line ends.
+/// Bytes to scan for a line feed before treating carriage returns as line endings.
 const HEAD: usize = 64 << 10;
-/// Longest excerpt of a line in an error's context.
+/// Maximum number of input characters quoted in an error's context.
 const EXCERPT: usize = 100;
 
-/// An error and where in the data it arose (`COPY users, line 7, column age: "x"`).
+/// An error and its location in the data, such as `COPY users, line 7, column age: "x"`.
 #[derive(Debug)]
 pub struct CopyError {
-    /// The error.
+    /// The underlying error.
     pub error: Error,
-    /// The place, as PostgreSQL's CONTEXT shows it.
+    /// The location, formatted like PostgreSQL's CONTEXT field.
     pub context: String,
 }
 
@@ -39,27 +39,27 @@ pub struct Decoder {
     schema: SchemaRef,
     pub(super) builders: Vec<Builder>,
     pub(super) zone: Zone,
-    /// The beginning of a record whose end has not come yet.
+    /// Buffered start of an incomplete record.
     pub(super) carry: Vec<u8>,
-    /// csv: the carried part ends within quotes; the character before was an escape.
+    /// CSV quoting state at the end of `carry`.
     scan: CsvScan,
-    /// The line on which the current record starts, from 1; lines that the last record took.
+    /// The 1-based line number on which the current record starts.
     line: u64,
     pub(super) rows: usize,
     bytes: usize,
-    /// What ends lines.
+    /// The line terminator detected so far.
     ends: Ends,
-    /// Whether a CR comes before each LF, as the first line tells.
+    /// Whether lines end with CR LF. Determined from the first line.
     crlf: Option<bool>,
     pub(super) skip_header: bool,
-    /// `\.` was read: what follows is ignored.
+    /// True once the end-of-data marker `\.` has been read. Further input is ignored.
     pub(super) ended: bool,
 }
 
-/// What ends lines: a line feed, unless the data begins with carriage returns and has none.
+/// The line terminator: a line feed, unless the start of the data has carriage returns and no line feed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ends {
-    /// No line feed yet; whether a carriage return could be an end.
+    /// No line feed has been found yet. `cr` is true if a carriage return that could end a record has been found.
     Open {
         cr: bool,
     },
@@ -74,10 +74,10 @@ struct CsvScan {
 }
 
 impl Decoder {
-    /// A decoder for the columns, in the order in which the data has them; `schema` is that of the batches it gives.
+    /// Creates a decoder. `columns` is in input order, and `schema` is the schema of the output batches.
     ///
     /// # Errors
-    /// 0A000 for a column type that tables do not hold.
+    /// 0A000 for a column type that tables cannot store.
     pub fn new(options: CopyOptions, table: String, columns: Vec<ResultColumn>, schema: SchemaRef) -> Result<Self> {
         let builders = columns.iter().map(|c| Builder::new(&c.ty)).collect();
         Ok(Decoder {
@@ -99,16 +99,16 @@ impl Decoder {
         })
     }
 
-    /// For a session in this time zone, instead of UTC.
+    /// Sets the session time zone used to parse values. The default is UTC.
     #[must_use]
     pub fn in_zone(self, zone: Zone) -> Self {
         Decoder { zone, ..self }
     }
 
-    /// Takes input until a batch is full or the input is used up; what is left of it stays in `input`.
+    /// Consumes input until a batch is full or the input is exhausted. Unconsumed bytes remain in `input`.
     ///
     /// # Errors
-    /// 22P04 for malformed data, and what the values' types give.
+    /// 22P04 for malformed data, or the parse error of an invalid value.
     pub fn decode(&mut self, input: &mut &[u8]) -> Result<Option<RecordBatch>, CopyError> {
         if self.options.format == CopyFormat::Binary {
             return self.decode_binary(input);
@@ -150,12 +150,12 @@ impl Decoder {
         Ok(None)
     }
 
-    /// Whether it is time to hand a batch over.
+    /// Returns true if the current batch has reached its row or byte limit.
     fn is_full(&self) -> bool {
         self.rows >= BATCH_ROWS || self.bytes >= BATCH_BYTES
     }
 
-    /// Counts a row of so many bytes, and says whether the batch is full.
+    /// Counts a row of `bytes` bytes. Returns true if the batch is now full.
     pub(super) fn row_is_taken(&mut self, bytes: usize) -> bool {
         self.line += 1;
         self.rows += 1;
@@ -163,10 +163,10 @@ impl Decoder {
         self.is_full()
     }
 
-    /// The input has ended: the last record needs no newline. Gives the rest as a batch, if there is any.
+    /// Ends the input and returns the remaining rows, if any. The last record does not need a trailing newline.
     ///
     /// # Errors
-    /// As [`Decoder::decode`].
+    /// See [`Decoder::decode`].
     pub fn finish(&mut self) -> Result<Option<RecordBatch>, CopyError> {
         if self.options.format == CopyFormat::Binary {
             return self.finish_binary();
@@ -186,7 +186,7 @@ impl Decoder {
         if self.rows == 0 { Ok(None) } else { self.batch().map(Some) }
     }
 
-    /// Carries input until it is known what ends lines. How much that takes does not depend on how the input is cut.
+    /// Buffers input until the line terminator is determined. The result does not depend on how the input is chunked.
     fn find_ends(&mut self, input: &mut &[u8]) -> Result<(), CopyError> {
         let Ends::Open { cr } = self.ends else {
             return Ok(());
@@ -194,7 +194,7 @@ impl Decoder {
         let (head, tail) = input.split_at(input.len().min(HEAD - self.carry.len()));
         let before = self.scan;
         if self.record_end(head).is_some() {
-            // Not carried: the first record is found again.
+            // Restore the scan state, because the caller scans this input again.
             self.scan = before;
             self.ends = Ends::Lf;
             return Ok(());
@@ -206,7 +206,8 @@ impl Decoder {
         if self.carry.len() == HEAD { self.settle(cr) } else { Ok(()) }
     }
 
-    /// There was no line feed: whether carriage returns end the lines. If so, takes those that are carried.
+    /// Chooses the line terminator when no line feed was found. If `cr` is true, also decodes the complete buffered
+    /// records.
     fn settle(&mut self, cr: bool) -> Result<(), CopyError> {
         self.ends = if cr { Ends::Cr } else { Ends::Lf };
         if !cr {
@@ -223,7 +224,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Where the record that is carried (or starts with `input`) ends: the place of its newline in `input`.
+    /// Returns the offset in `input` of the newline that ends the current record, and updates the scan state.
     fn record_end(&mut self, input: &[u8]) -> Option<usize> {
         let newline = if self.ends == Ends::Cr { b'\r' } else { b'\n' };
         let (end, scan) = self.end_by(newline, self.scan, input);
@@ -231,7 +232,7 @@ impl Decoder {
         end
     }
 
-    /// Where this byte is the first that ends a record, and the state there.
+    /// Returns the offset of the first `newline` byte that is neither quoted nor escaped, and the resulting scan state.
     fn end_by(&self, newline: u8, mut state: CsvScan, input: &[u8]) -> (Option<usize>, CsvScan) {
         match self.options.format {
             CopyFormat::Text => {
@@ -240,7 +241,7 @@ impl Decoder {
                     if slashes == at {
                         slashes += self.carry.iter().rev().take_while(|b| **b == b'\\').count();
                     }
-                    // An odd number escapes the newline.
+                    // An odd number of backslashes escapes the newline.
                     if slashes % 2 == 0 {
                         return (Some(at), state);
                     }
@@ -271,12 +272,12 @@ impl Decoder {
                 }
                 (None, state)
             }
-            // It has no lines: `decode_binary`.
+            // The binary format has no lines. See `decode_binary`.
             CopyFormat::Binary => (None, state),
         }
     }
 
-    /// One complete record, without its newline.
+    /// Decodes one complete record, given without its newline.
     fn record(&mut self, record: &[u8]) -> Result<(), CopyError> {
         let crlf = *self.crlf.get_or_insert(record.last() == Some(&b'\r'));
         let body = match record {
@@ -286,8 +287,8 @@ impl Decoder {
         let newline = if self.ends == Ends::Cr { b'\r' } else { b'\n' };
         let newlines = 1 + memchr::memchr_iter(newline, body).count() as u64;
         if self.line == 1 && is_utf16(body) {
-            let error = Error::new(ErrorKind::InvalidEncoding, "the data is UTF-16, and COPY takes UTF-8");
-            let hint = "Save the file as UTF-8, or convert it: iconv -f UTF-16 -t UTF-8.";
+            let error = Error::new(ErrorKind::InvalidEncoding, "COPY data must be encoded in UTF-8, not UTF-16");
+            let hint = "Save the file as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8.";
             return Err(self.locate(error.hint(hint), None, None));
         }
         if std::mem::take(&mut self.skip_header) {
@@ -315,12 +316,13 @@ impl Decoder {
         Ok(())
     }
 
-    /// A line that ends otherwise than the first would become part of a value.
+    /// Rejects a line ending that differs from the first line's, because it would become part of a value.
     fn check_ends(&self, body: &[u8]) -> Result<(), CopyError> {
         let csv = self.options.format == CopyFormat::Csv;
         let (name, escape) = match (self.ends, body) {
             (Ends::Cr, _) if self.end_by(b'\n', CsvScan::default(), body).0.is_some() => ("newline", "\\n"),
-            // At the end of a record quotes are closed, and an odd number of backslashes escapes.
+            // No quote is open at the end of a CSV record. In text format, an odd number of backslashes escapes the
+            // carriage return.
             (Ends::Lf, [rest @ .., b'\r'])
                 if csv || rest.iter().rev().take_while(|b| **b == b'\\').count().is_multiple_of(2) =>
             {
@@ -414,7 +416,7 @@ impl Decoder {
                     let error = Error::new(ErrorKind::BadCopyFormat, "unterminated CSV quoted field");
                     return Err(self.locate(error, None, Some(line)));
                 }
-                // Only whole ASCII bytes were taken out of UTF-8.
+                // The field is still valid UTF-8, because only ASCII bytes were removed.
                 let field = utf8(&field).map_err(|e| self.locate(e, None, Some(line)))?;
                 let value = (any_quotes || field != self.options.null).then_some(field);
                 self.push(column, value, line)?;
@@ -440,7 +442,7 @@ impl Decoder {
         }
     }
 
-    /// A NULL in a column that there is.
+    /// Appends NULL to `column`, which must be a valid index. Fails if the column is NOT NULL.
     pub(super) fn push_null(&mut self, column: usize, line: Option<&str>) -> Result<(), CopyError> {
         if !self.schema.field(column).is_nullable() {
             let name = &self.columns[column].name;
@@ -463,14 +465,14 @@ impl Decoder {
         }
     }
 
-    /// Where the decoder stands, for errors that arise behind it.
+    /// Returns the current table and line as an error context, for errors raised after decoding.
     pub fn context(&self) -> String {
         format!("COPY {}, line {}", self.table, self.line)
     }
 
     pub(super) fn locate(&self, mut error: Error, column: Option<usize>, text: Option<&str>) -> CopyError {
         if self.line == 1 && text.is_some_and(|t| t.starts_with('\u{feff}')) {
-            error = error.hint("The data begins with a byte order mark: save the file without it.");
+            error = error.hint("The data begins with a byte order mark. Save the file without it.");
         }
         let mut context = self.context();
         if let Some(column) = column.and_then(|i| self.columns.get(i)) {
@@ -487,7 +489,7 @@ impl Decoder {
         CopyError { error, context }
     }
 
-    /// Closes the current batch.
+    /// Finishes the current batch and returns it.
     pub(super) fn batch(&mut self) -> Result<RecordBatch, CopyError> {
         let rows = std::mem::take(&mut self.rows);
         self.bytes = 0;
@@ -501,18 +503,21 @@ impl Decoder {
                 let options = RecordBatchOptions::new().with_row_count(Some(rows));
                 RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)
             })
-            .map_err(|e| self.locate(Error::internal(format!("COPY built no batch: {e}")), None, None))
+            .map_err(|e| {
+                self.locate(Error::internal(format!("could not build a record batch for COPY: {e}")), None, None)
+            })
     }
 }
 
-/// Whether a first line is UTF-16: it has a byte order mark, or every second byte is zero, as in no text that COPY takes.
+/// Returns true if the first line looks like UTF-16: it has a byte order mark, or every second byte is zero. Valid COPY
+/// text contains no zero bytes.
 fn is_utf16(line: &[u8]) -> bool {
     let zeros = |from: usize| line.len() > 1 && line.iter().skip(from).step_by(2).all(|b| *b == 0);
     let marked = line.starts_with(&[0xff, 0xfe]) || line.starts_with(&[0xfe, 0xff]);
     marked || zeros(0) || (zeros(1) && line.len().is_multiple_of(2))
 }
 
-/// The value of a text field with backslashes in it.
+/// Resolves the backslash escapes in a text-format field.
 fn unescape(field: &str) -> Result<Cow<'static, str>> {
     let bytes = field.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
@@ -542,7 +547,7 @@ fn unescape(field: &str) -> Result<Cow<'static, str>> {
                 let count = digits(8, at, 2);
                 let code = bytes[at..at + count].iter().fold(u32::from(c - b'0'), |n, d| n * 8 + u32::from(d - b'0'));
                 at += count;
-                // Three octal digits can exceed a byte: PostgreSQL takes the low eight bits.
+                // Three octal digits can exceed a byte. As in PostgreSQL, keep the low eight bits.
                 (code & 0xff) as u8
             }
             b'x' => match digits(16, at, 2) {
@@ -556,7 +561,7 @@ fn unescape(field: &str) -> Result<Cow<'static, str>> {
                     code as u8
                 }
             },
-            // A backslash before any other character stands for that character; multi-byte ones follow untouched.
+            // Any other escaped character stands for itself. Later iterations copy the rest of a multi-byte character.
             other => other,
         });
     }

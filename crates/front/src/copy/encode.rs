@@ -1,4 +1,4 @@
-//! `COPY … TO STDOUT`: rows to lines, or to binary rows.
+//! Encodes rows for `COPY … TO STDOUT` in text, CSV or binary format.
 
 use super::binary;
 use crate::cells::Cell;
@@ -6,7 +6,7 @@ use crate::encode::write_text;
 use atoll_model::{Result, SqlType, Zone};
 use atoll_ports::session::{CopyFormat, CopyOptions, ResultColumn};
 
-/// Writes what stands before the rows: the header line, if there is to be one.
+/// Writes the binary header, or the header line if one was requested.
 pub(crate) fn begin(options: &CopyOptions, columns: &[ResultColumn], out: &mut Vec<u8>) {
     if options.format == CopyFormat::Binary {
         return binary::begin(out);
@@ -18,17 +18,17 @@ pub(crate) fn begin(options: &CopyOptions, columns: &[ResultColumn], out: &mut V
     fields(options, cells.map(|cell| (&SqlType::Text, cell)), &Zone::UTC, out);
 }
 
-/// Writes what stands behind the rows.
+/// Writes the binary trailer. The other formats have none.
 pub(crate) fn end(options: &CopyOptions, out: &mut Vec<u8>) {
     if options.format == CopyFormat::Binary {
         binary::end(out);
     }
 }
 
-/// Writes one row for a session in this time zone.
+/// Writes one row, formatting timestamps in `zone`.
 ///
 /// # Errors
-/// Of the binary format: as [`binary::row`].
+/// Only in binary format. See [`binary::row`].
 pub(crate) fn row<'a>(
     options: &CopyOptions,
     columns: &'a [ResultColumn],
@@ -66,14 +66,14 @@ fn fields<'a>(
             CopyFormat::Binary => {}
         }
     }
-    // Alone on its line it would end the data.
+    // Quote `\.` when it is alone on a line, or it would be read as the end-of-data marker.
     if options.format == CopyFormat::Csv && out[line..] == *b"\\." {
         out.splice(line.., [options.quote, b'\\', b'.', options.quote]);
     }
     out.push(b'\n');
 }
 
-/// Escapes what was written from `at` on, in place where nothing needs it.
+/// Escapes `out[at..]` for the text format. Does not copy if nothing needs escaping.
 fn escape_text(options: &CopyOptions, at: usize, out: &mut Vec<u8>) {
     let special = |b: u8| b == b'\\' || b == options.delimiter || (8..=13).contains(&b);
     if !out[at..].iter().any(|b| special(*b)) {

@@ -1,6 +1,6 @@
-//! The data of COPY: client's lines to Arrow batches ([`Decoder`]), rows to lines (`encode`).
+//! Converts COPY data: from the client's lines to Arrow batches ([`Decoder`]), and from rows to lines (`encode`).
 //!
-//! Invariant: what is decoded does not depend on how the client cut its data into messages; what is encoded decodes to the
+//! Invariants: decoding does not depend on how the client splits its data into messages. Encoded data decodes to the
 //! same values with the same options.
 
 mod binary;

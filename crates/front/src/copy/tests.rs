@@ -1,4 +1,4 @@
-//! Properties of COPY's data: it reads back, however it is cut; nothing in it panics.
+//! Tests that COPY data round-trips regardless of chunking, and that no input causes a panic.
 
 use super::{Decoder, encode};
 use crate::cells::{Cell, columns_of};
@@ -28,7 +28,7 @@ fn columns(types: &[SqlType]) -> (Vec<ResultColumn>, SchemaRef) {
     (columns, Arc::new(Schema::new(fields)))
 }
 
-/// Decodes data that comes in chunks of these sizes, over and over.
+/// Decodes `data` in chunks, cycling through the sizes in `cuts`.
 fn decode(
     options: &CopyOptions,
     types: &[SqlType],
@@ -52,15 +52,16 @@ fn decode(
     Ok(batches)
 }
 
-/// The rows of batches, as data again.
+/// Encodes `batches` as COPY data.
 fn lines(options: &CopyOptions, types: &[SqlType], batches: &[RecordBatch]) -> Vec<u8> {
     let (columns, _) = columns(types);
     let mut out = Vec::new();
     encode::begin(options, &columns, &mut out);
     for batch in batches {
-        let cells = columns_of(batch, &columns).expect("plain types");
+        let cells = columns_of(batch, &columns).expect("column types are supported");
         for row in 0..batch.num_rows() {
-            encode::row(options, &columns, cells.iter().map(|c| c.cell(row)), &Zone::UTC, &mut out).expect("they fit");
+            encode::row(options, &columns, cells.iter().map(|c| c.cell(row)), &Zone::UTC, &mut out)
+                .expect("values match the column types");
         }
     }
     encode::end(options, &mut out);
@@ -79,7 +80,7 @@ fn formats() -> impl Strategy<Value = CopyOptions> {
 }
 
 proptest! {
-    /// What is written reads back as it was, wherever it is cut.
+    /// Encoded rows decode to the same values for any chunking.
     #[test]
     fn reads_back(
         options in formats(),
@@ -96,7 +97,7 @@ proptest! {
                 text.clone().map_or(Value::Null, Value::Text),
                 Value::Bool(*flag),
             ];
-            encode::row(&options, &columns, values.iter().map(Cell::from), &Zone::UTC, &mut data).expect("they fit");
+            encode::row(&options, &columns, values.iter().map(Cell::from), &Zone::UTC, &mut data).expect("values match the column types");
         }
         encode::end(&options, &mut data);
         let batches = decode(&options, &types, &data, &cuts);
@@ -107,7 +108,7 @@ proptest! {
         prop_assert_eq!(String::from_utf8_lossy(&again), String::from_utf8_lossy(&data));
     }
 
-    /// Arbitrary data gives the same rows or the same error, in one piece or in many.
+    /// Arbitrary data produces the same rows or the same error for any chunking.
     #[test]
     fn does_not_depend_on_chunks(
         options in formats(),
@@ -152,9 +153,9 @@ fn every_type_of_column() {
         let text = options(CopyFormat::Text);
         let data = format!("1\t{good}\n2\t\\N\n");
         let types = [SqlType::Int8, ty];
-        let batches = decode(&text, &types, data.as_bytes(), &[3]).expect("good data");
+        let batches = decode(&text, &types, data.as_bytes(), &[3]).expect("valid data");
         assert_eq!(String::from_utf8_lossy(&lines(&text, &types, &batches)), data);
-        let error = decode(&text, &types, format!("1\t{bad}\n").as_bytes(), &[100]).expect_err("bad data");
+        let error = decode(&text, &types, format!("1\t{bad}\n").as_bytes(), &[100]).expect_err("invalid data");
         assert_eq!(error, (kind, format!("COPY t, line 1, column c1: \"{bad}\"")));
     }
 }
@@ -174,7 +175,7 @@ fn times_are_rounded_to_the_digits_of_the_column() {
         ),
     ] {
         let types = [ty];
-        let batches = decode(&text, &types, format!("{given}\n").as_bytes(), &[100]).expect("good data");
+        let batches = decode(&text, &types, format!("{given}\n").as_bytes(), &[100]).expect("valid data");
         assert_eq!(String::from_utf8_lossy(&lines(&text, &types, &batches)), format!("{kept}\n"));
     }
 }
@@ -206,7 +207,8 @@ fn ends_headers_and_line_numbers() {
     );
 }
 
-/// Old Macs end lines with carriage returns alone. Line feeds within quotes, and in long files, change nothing.
+/// Classic Mac OS ends lines with a carriage return alone. Detection must also work with quoted line feeds and with
+/// long files.
 #[test]
 fn carriage_returns_end_lines_where_line_feeds_do_not() {
     let types = [SqlType::Int4, SqlType::Text];
@@ -219,18 +221,25 @@ fn carriage_returns_end_lines_where_line_feeds_do_not() {
                 let batches = decode(options, &types, data.as_bytes(), &[cut]).map_err(|e| format!("{e:?}"))?;
                 Ok::<_, String>(lines(options, &types, &batches))
             };
-            let clean = read(&data.replace('|', "\n"), usize::MAX).expect("clean data");
+            let clean = read(&data.replace('|', "\n"), usize::MAX).expect("valid data");
             assert!(clean.iter().filter(|b| **b == b'\n').count() >= 2 * times);
             for cut in [3, 70_000, usize::MAX] {
-                assert!(read(&data.replace('|', "\r"), cut).as_ref() == Ok(&clean), "{times} times, cut every {cut}");
-                assert!(read(data.replace('|', "\r").trim_end(), cut).as_ref() == Ok(&clean), "without the last end");
+                assert!(
+                    read(&data.replace('|', "\r"), cut).as_ref() == Ok(&clean),
+                    "{times} repetitions, chunk size {cut}"
+                );
+                assert!(
+                    read(data.replace('|', "\r").trim_end(), cut).as_ref() == Ok(&clean),
+                    "without the final line ending"
+                );
                 assert!(read(&data.replace('|', "\r\n"), cut).as_ref() == Ok(&clean), "CR LF");
             }
         }
     }
 }
 
-/// PostgreSQL refuses these; otherwise a value would end with a carriage return, or two rows be one.
+/// PostgreSQL also rejects mixed line endings. Accepting them would append a carriage return to a value or merge two
+/// rows.
 #[test]
 fn a_line_that_ends_otherwise_than_the_first_is_refused() {
     let types = [SqlType::Text];
@@ -256,19 +265,20 @@ fn another_encoding_is_named() {
         for text in ["\u{feff}id,name\r\n1,x\r\n", "id,name\n1,x\n", "\u{feff}id,name\r1,x\r"] {
             let data: Vec<u8> = text.encode_utf16().flat_map(order).collect();
             let (columns, schema) = columns(&types);
-            let mut decoder = Decoder::new(csv.clone(), "t".into(), columns, schema).expect("plain types");
+            let mut decoder =
+                Decoder::new(csv.clone(), "t".into(), columns, schema).expect("column types are supported");
             let error = decoder.decode(&mut data.as_slice()).and_then(|_| decoder.finish()).expect_err("UTF-16").error;
             assert_eq!(error.kind(), ErrorKind::InvalidEncoding);
             assert!(error.message().contains("UTF-16"), "{error}");
         }
     }
-    // PostgreSQL takes a byte order mark for data: text keeps it, a number is refused.
+    // PostgreSQL treats a byte order mark as data: a text column stores it, and a numeric column rejects it.
     let text = options(CopyFormat::Text);
     let kept = decode(&text, &[SqlType::Text], "\u{feff}x\n".as_bytes(), &[100]).expect("text");
     assert_eq!(lines(&text, &[SqlType::Text], &kept), "\u{feff}x\n".as_bytes());
     let (columns, schema) = columns(&types);
-    let mut decoder = Decoder::new(text, "t".into(), columns, schema).expect("plain types");
-    let error = decoder.decode(&mut "\u{feff}1\tx\n".as_bytes()).expect_err("no number").error;
+    let mut decoder = Decoder::new(text, "t".into(), columns, schema).expect("column types are supported");
+    let error = decoder.decode(&mut "\u{feff}1\tx\n".as_bytes()).expect_err("invalid integer").error;
     assert!(error.hint_text().is_some_and(|hint| hint.contains("byte order mark")), "{error}");
 }
 
@@ -276,12 +286,13 @@ fn another_encoding_is_named() {
 fn a_null_where_none_may_be_is_refused() {
     let (columns, _) = columns(&[SqlType::Int4]);
     let schema = Arc::new(Schema::new(vec![SqlType::Int4.field("c0", false)]));
-    let mut decoder = Decoder::new(options(CopyFormat::Text), "t".into(), columns, schema).expect("plain types");
-    let error = decoder.decode(&mut &b"\\N\n"[..]).expect_err("a null");
+    let mut decoder =
+        Decoder::new(options(CopyFormat::Text), "t".into(), columns, schema).expect("column types are supported");
+    let error = decoder.decode(&mut &b"\\N\n"[..]).expect_err("NULL in a NOT NULL column");
     assert_eq!(error.error.kind(), ErrorKind::NotNullViolation);
 }
 
-/// What `COPY … TO STDOUT (FORMAT binary)` of PostgreSQL 15 gave, and damage to it.
+/// Uses output of PostgreSQL 15's `COPY … TO STDOUT (FORMAT binary)`, and corrupted variants of it.
 #[test]
 fn binary_rows() {
     const HEAD: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
@@ -291,9 +302,9 @@ fn binary_rows() {
     let row = b"\0\x02\0\0\0\x04\0\0\0\x07\0\0\0\x02ab";
     let nulls = b"\0\x02\xff\xff\xff\xff\xff\xff\xff\xff";
     let whole = [&row[..], nulls, b"\xff\xff"].concat();
-    let batches = with(&whole).expect("good data");
+    let batches = with(&whole).expect("valid data");
     assert_eq!(lines(&binary, &types, &batches), [HEAD, &whole].concat());
-    // The mark at the end may be missing, as in PostgreSQL.
+    // As in PostgreSQL, the trailer is optional.
     assert_eq!(with(row).map(|b| b.len()), Ok(1));
     for (rows, kind, context) in [
         (&b"\0\x01"[..], ErrorKind::BadCopyFormat, "COPY t, line 1"),
@@ -303,7 +314,7 @@ fn binary_rows() {
         (b"\0\x02\0\0\0\x01\0\0\0\0\0", ErrorKind::InvalidBinary, "COPY t, line 1, column c0"),
         (b"\0\x02\xff\xff\xff\xff\0\0\0\x03abc", ErrorKind::StringTooLong, "COPY t, line 1, column c1"),
     ] {
-        assert_eq!(with(rows).expect_err("bad data"), (kind, context.to_owned()), "{rows:?}");
+        assert_eq!(with(rows).expect_err("invalid data"), (kind, context.to_owned()), "{rows:?}");
     }
     assert_eq!(decode(&binary, &types, b"1\tab\n", &[9]).expect_err("text").0, ErrorKind::BadCopyFormat);
     assert_eq!(decode(&binary, &types, b"", &[9]).expect_err("nothing").0, ErrorKind::BadCopyFormat);

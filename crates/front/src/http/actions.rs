@@ -1,6 +1,7 @@
-//! `POST /cluster/actions/…`: the statements that split, merge, salt and move fragments, for those who speak no SQL.
+//! `POST /cluster/actions/…`: HTTP equivalents of the SQL statements that split, merge, salt and move fragments.
 //!
-//! Invariant: the answer has the statement that was run, and the table's fragments afterwards, each with the number by which the next request names it.
+//! Invariant: the response contains the executed statement and the table's resulting fragments, each with the number
+//! that identifies it in the next request.
 
 use super::built_in::{Caller, Parameters, missing, not_allowed, quoted};
 use super::query::Terms;
@@ -15,7 +16,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-/// Makes a statement of a request's parameters.
+/// A function that builds an SQL statement from the request parameters.
 #[derive(Clone, Copy)]
 pub(super) struct Action(for<'a> fn(&'a Caller<'a>, &mut Parameters) -> Result<Order<'a>, Failure>);
 
@@ -33,39 +34,39 @@ impl Action {
     }
 }
 
-/// A statement, and the table that it is about if that is one.
+/// The SQL statement for an action, and its target table if it has one.
 struct Order<'a> {
     sql: String,
     table: Option<&'a Table>,
 }
 
-/// An action that is done.
+/// The result of a successful action.
 #[derive(Serialize, ToSchema)]
 struct Done {
-    /// Always true here.
+    /// Always true.
     success: bool,
-    /// The SQL that was run.
+    /// The SQL statement that was executed.
     statement: String,
-    /// Its rows.
+    /// The rows that the statement returned.
     #[schema(value_type = Vec<Object>)]
     data: Box<RawValue>,
-    /// Of an action at one table: its fragments afterwards.
+    /// The table's fragments after the action. Present only if the action targets a single table.
     #[serde(skip_serializing_if = "Option::is_none")]
     fragments: Option<Vec<Numbered>>,
 }
 
-/// A fragment.
+/// A fragment of a table.
 #[derive(Serialize, ToSchema)]
 struct Numbered {
-    /// Its place among those of its table, from 0. It changes when fragments before it are split or merged.
+    /// The fragment's 0-based position in its table. Changes when earlier fragments are split or merged.
     pid: usize,
-    /// Its name, which does in place of `pid`.
+    /// The fragment's name, which requests accept in place of `pid`.
     name: String,
-    /// The sites of its copies.
+    /// The sites that store its replicas.
     sites: Vec<String>,
 }
 
-/// Answers a request for one.
+/// Handles an action request.
 pub(super) async fn call(caller: &Caller<'_>, action: Action, request: Request) -> Result<Response, Failure> {
     if request.method() != Method::POST {
         return Ok(not_allowed(request.method(), request.uri(), "POST"));
@@ -81,12 +82,12 @@ pub(super) async fn call(caller: &Caller<'_>, action: Action, request: Request) 
     Ok(Json(Done { success: true, statement: sql, data: answer.data, fragments }).into_response())
 }
 
-/// Splits the fragments that take most of their table's load: `SPLIT HOT FRAGMENTS`.
+/// Splits the fragments that receive most of their table's load. Runs `SPLIT HOT FRAGMENTS`.
 #[utoipa::path(
     post,
     path = "/cluster/actions/check_hot_partitions",
-    params(("table" = Option<String>, Query, description = "All, if nothing is said")),
-    responses((status = 200, description = "`data` has what was done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    params(("table" = Option<String>, Query, description = "The table to check. Defaults to all tables")),
+    responses((status = 200, description = "Success; `data` lists the actions taken", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn check_hot_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
@@ -95,27 +96,27 @@ fn check_hot_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters)
     Ok(Order { sql: format!("SPLIT HOT FRAGMENTS{of}"), table })
 }
 
-/// Has the counts of operations and of hot keys begin anew: `RESET FRAGMENT STATISTICS`.
+/// Resets the operation and hot key counters. Runs `RESET FRAGMENT STATISTICS`.
 #[utoipa::path(
     post,
     path = "/cluster/actions/reset_metrics",
-    responses((status = 200, description = "It is done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    responses((status = 200, description = "The action succeeded", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn reset_metrics<'a>(_: &'a Caller<'a>, _: &mut Parameters) -> Result<Order<'a>, Failure> {
     Ok(Order { sql: "RESET FRAGMENT STATISTICS".to_owned(), table: None })
 }
 
-/// Spreads the rows of one partition key over several fragments: `ALTER TABLE … SALT KEY`.
+/// Spreads the rows of one partition key over several fragments. Runs `ALTER TABLE … SALT KEY`.
 #[utoipa::path(
     post,
     path = "/cluster/actions/mark_hot_key",
     params(
-        ("table" = Option<String>, Query, description = "`records`, if nothing is said"),
-        ("key" = Vec<String>, Query, description = "Once for each column by which the table is fragmented"),
+        ("table" = Option<String>, Query, description = "The table name. Defaults to `records`"),
+        ("key" = Vec<String>, Query, description = "The key value. Repeat for each fragmentation key column"),
         ("buckets" = u32, Query),
     ),
-    responses((status = 200, description = "It is done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    responses((status = 200, description = "The action succeeded", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn mark_hot_key<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
@@ -128,16 +129,16 @@ fn mark_hot_key<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Resu
     })
 }
 
-/// Makes two fragments of one: `SPLIT FRAGMENT`.
+/// Splits a fragment in two. Runs `SPLIT FRAGMENT`.
 #[utoipa::path(
     post,
     path = "/cluster/actions/split_partition",
     params(
-        ("table" = Option<String>, Query, description = "`records`, if nothing is said"),
-        ("pid" = String, Query, description = "The fragment's place in its table, from 0, or its name"),
-        ("split_key" = Option<Vec<String>>, Query, description = "Of a range: where its upper part begins"),
+        ("table" = Option<String>, Query, description = "The table name. Defaults to `records`"),
+        ("pid" = String, Query, description = "The fragment's name or 0-based position in its table"),
+        ("split_key" = Option<Vec<String>>, Query, description = "For a range fragment, the first key of the upper part"),
     ),
-    responses((status = 200, description = "It is done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    responses((status = 200, description = "The action succeeded", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn split_partition<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
@@ -147,16 +148,16 @@ fn split_partition<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> R
     Ok(Order { sql: format!("SPLIT FRAGMENT {fragment} OF {}{at}", quoted(&table.name)), table: Some(table) })
 }
 
-/// Makes one fragment of two: `MERGE FRAGMENTS`.
+/// Merges two fragments into one. Runs `MERGE FRAGMENTS`.
 #[utoipa::path(
     post,
     path = "/cluster/actions/merge_partitions",
     params(
-        ("table" = Option<String>, Query, description = "`records`, if nothing is said"),
-        ("pid1" = String, Query, description = "A fragment's place in its table, from 0, or its name"),
-        ("pid2" = String, Query, description = "That of the other"),
+        ("table" = Option<String>, Query, description = "The table name. Defaults to `records`"),
+        ("pid1" = String, Query, description = "The first fragment's name or 0-based position in its table"),
+        ("pid2" = String, Query, description = "The second fragment's name or 0-based position in its table"),
     ),
-    responses((status = 200, description = "It is done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    responses((status = 200, description = "The action succeeded", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn merge_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
@@ -165,12 +166,12 @@ fn merge_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> 
     Ok(Order { sql: format!("MERGE FRAGMENTS {one}, {other} OF {}", quoted(&table.name)), table: Some(table) })
 }
 
-/// Moves fragments until all nodes have about as much: `REBALANCE`.
+/// Moves fragments to balance them across the nodes. Runs `REBALANCE`.
 #[utoipa::path(
     post,
     path = "/cluster/actions/rebalance",
-    params(("wait" = Option<bool>, Query, description = "False: the answer comes when the moves have begun")),
-    responses((status = 200, description = "It is done", body = Done), (status = "default", description = "It is refused", body = ErrorAnswer)),
+    params(("wait" = Option<bool>, Query, description = "If false, respond as soon as the moves have started")),
+    responses((status = 200, description = "The action succeeded", body = Done), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn rebalance<'a>(_: &'a Caller<'a>, parameters: &mut Parameters) -> Result<Order<'a>, Failure> {
@@ -182,7 +183,7 @@ fn table<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<&'a 
     caller.table(parameters.optional::<String>("table")?.as_deref())
 }
 
-/// The fragment of a number or name, as SQL names it.
+/// Looks up a fragment by position or name, and returns its quoted SQL name.
 fn fragment(table: &Table, pid: String) -> Result<String, Failure> {
     let fragments = in_order(table);
     let found = match pid.parse::<usize>() {
@@ -191,11 +192,14 @@ fn fragment(table: &Table, pid: String) -> Result<String, Failure> {
     };
     found.map(|fragment| quoted(&fragment.name)).ok_or_else(|| {
         let error = Error::new(ErrorKind::UndefinedObject, format!("table \"{}\" has no fragment {pid}", table.name));
-        Failure::with_status(StatusCode::NOT_FOUND, error.hint(format!("It has {}, numbered from 0.", fragments.len())))
+        Failure::with_status(
+            StatusCode::NOT_FOUND,
+            error.hint(format!("The table's fragment count is {}. Fragments are numbered from 0.", fragments.len())),
+        )
     })
 }
 
-/// Values as a statement has them; `None`: there are none.
+/// Formats `values` as a tuple of SQL string literals. Returns `None` if there are no values.
 fn tuple(values: Vec<String>) -> Result<Option<String>> {
     let literal = |value: &String| Ok(format!("'{}'", text::check_text(value)?.replace('\'', "''")));
     let literals = values.iter().map(literal).collect::<Result<Vec<_>>>()?;
@@ -210,9 +214,10 @@ fn numbered(catalog: &Catalog, table: &Table) -> Vec<Numbered> {
     in_order(table).into_iter().enumerate().map(one).collect()
 }
 
-/// A table's fragments in an order in which the two parts of one that is split take its place. Lists, the default and buckets follow as they were made.
+/// Sorts a table's fragments so that the two halves of a split fragment take its position. List, default and bucket
+/// fragments come last, in creation order.
 fn in_order(table: &Table) -> Vec<&Fragment> {
-    // Each split tells rows apart by one more binary digit of the hash, from the lowest up.
+    // Each split partitions rows by one more bit of the hash, starting with the least significant.
     let place = |modulus: u32, remainder: u32| {
         let odd = modulus >> modulus.trailing_zeros();
         (remainder % odd, (remainder / odd).reverse_bits())

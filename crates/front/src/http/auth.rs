@@ -1,7 +1,7 @@
-//! Who may use HTTP: basic authentication against the users' SCRAM verifiers, tokens, loopback without either.
+//! HTTP authentication: basic authentication against SCRAM verifiers, bearer tokens, or no credentials on loopback.
 //!
-//! Invariant: without a password nothing is answered to another machine, nor to a web page: a request that relies on its
-//! address alone must name this machine by address or `localhost` (a page's own host name, rebound to loopback, does not).
+//! Invariant: requests from other machines and from web pages need credentials. A request that is trusted for its
+//! source address alone must name the host by IP address or as `localhost`, which prevents DNS rebinding attacks.
 
 use super::token::Token;
 use crate::client::Client;
@@ -17,32 +17,32 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Remembered logins.
+/// Maximum number of cached password logins.
 const CACHE: usize = 1024;
-/// Passwords checked at a time: each takes milliseconds of a processor.
+/// Maximum number of concurrent password checks. Each takes milliseconds of CPU time.
 const CHECKS: usize = 2;
 
-/// Somebody who has shown who they are.
+/// An authenticated user.
 pub(super) struct Login {
     pub(super) user: String,
     pub(super) proof: Proof,
 }
 
-/// By what.
+/// The method by which a user was authenticated.
 pub(super) enum Proof {
-    /// They are at this machine, and have no password.
+    /// The client is local and the user has no password.
     Address,
-    /// Their password, which fits this verifier.
+    /// The password matched this verifier.
     Password { verifier: String },
-    /// A token.
+    /// The client sent a valid bearer token.
     Token,
 }
 
-/// Checks credentials.
+/// Checks the credentials of HTTP requests.
 pub(super) struct Guard {
     default_user: String,
     secret: [u8; 32],
-    /// Keyed digests of the passwords that were right, each with the verifier it was checked against.
+    /// Cache of successful logins. Maps a user name to the verifier and a keyed digest of the password that matched it.
     known: Mutex<HashMap<String, (String, [u8; 32])>>,
     checks: Arc<Semaphore>,
 }
@@ -52,10 +52,10 @@ impl Guard {
         Guard { default_user, secret, known: Mutex::default(), checks: Arc::new(Semaphore::new(CHECKS)) }
     }
 
-    /// The user of a request, among those of a database.
+    /// Authenticates a request against the roles of `database` and returns the user name.
     ///
     /// # Errors
-    /// 28P01 or 28000.
+    /// 28P01 for a wrong password, or 28000 for missing or invalid credentials.
     pub(super) async fn user(
         &self,
         database: &dyn Database,
@@ -66,10 +66,10 @@ impl Guard {
         self.login(database, client, headers, uri).await.map(|login| login.user)
     }
 
-    /// As [`Guard::user`], and how they have shown it.
+    /// Like [`Guard::user`], but also returns the authentication method.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Guard::user`].
     pub(super) async fn login(
         &self,
         database: &dyn Database,
@@ -90,7 +90,7 @@ impl Guard {
                     return bearer(database, token);
                 }
                 let (user, password) = basic(value.as_bytes())
-                    .ok_or_else(|| Error::new(ErrorKind::InvalidAuthorization, "unreadable Authorization header"))?;
+                    .ok_or_else(|| Error::new(ErrorKind::InvalidAuthorization, "malformed Authorization header"))?;
                 match self.proof(database, client, headers, uri, &user, password).await? {
                     Some(proof) => Ok(Login { user, proof }),
                     None => Err(Error::new(
@@ -102,7 +102,7 @@ impl Guard {
         }
     }
 
-    /// What speaks for a user who has sent this password. `None`: nothing does.
+    /// Checks basic authentication credentials. Returns the authentication method, or `None` if they are rejected.
     async fn proof(
         &self,
         database: &dyn Database,
@@ -123,7 +123,7 @@ impl Guard {
         {
             return Ok(Some(Proof::Password { verifier: text.clone() }));
         }
-        // An unknown user takes as long as a known one.
+        // Check a password even for an unknown user, so that timing does not reveal which users exist.
         let verifier = text.as_deref().and_then(Verifier::parse);
         let right = self.check(verifier, password, user).await?;
         let Some(text) = text.filter(|_| right) else { return Ok(None) };
@@ -144,22 +144,22 @@ impl Guard {
             drop(permit);
             right
         });
-        check.await.map_err(|e| Error::internal(format!("checking a password failed: {e}")))
+        check.await.map_err(|e| Error::internal(format!("could not check password: {e}")))
     }
 }
 
-/// Who has sent a token.
+/// Validates a bearer token and returns the login of its user.
 fn bearer(database: &dyn Database, token: &str) -> Result<Login> {
     let refused = || {
-        Error::new(ErrorKind::InvalidAuthorization, "the token is not good, or not any more")
-            .hint("POST /tokens gives another one for the user's name and password.")
+        Error::new(ErrorKind::InvalidAuthorization, "token is invalid or has expired")
+            .hint("Request a new token from POST /tokens with the user's name and password.")
     };
     let token = Token::parse(token).ok_or_else(refused)?;
     let verifier = match database.credentials(token.user()) {
         Some(Credentials::Scram(verifier)) => Some(verifier),
         Some(Credentials::NoPassword) | None => None,
     };
-    // An unknown user takes as long as a known one.
+    // Verify the token even for an unknown user, so that timing does not reveal which users exist.
     let is_good = token.is_good(verifier.as_deref().unwrap_or_default());
     if verifier.is_none() || !is_good {
         return Err(refused());
@@ -167,7 +167,7 @@ fn bearer(database: &dyn Database, token: &str) -> Result<Login> {
     Ok(Login { user: token.user().to_owned(), proof: Proof::Token })
 }
 
-/// What an Authorization header says, if it is of this scheme.
+/// Returns the credentials in an Authorization header if it uses the scheme `name`.
 fn of_scheme<'a>(name: &str, value: &'a [u8]) -> Option<&'a str> {
     let (scheme, credentials) = std::str::from_utf8(value).ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case(name).then(|| credentials.trim())
@@ -179,13 +179,13 @@ fn basic(value: &[u8]) -> Option<(String, String)> {
     Some((user.to_string(), password.to_string()))
 }
 
-/// Whether the request comes from this machine and was meant for it.
+/// Returns true if the request comes from this machine and its host is `localhost`, an IP address or absent.
 pub(super) fn is_local(client: Client, headers: &HeaderMap, uri: &Uri) -> bool {
     if !client.is_local() {
         return false;
     }
     let host = uri.authority().map(|a| a.as_str()).or_else(|| headers.get(header::HOST)?.to_str().ok());
-    // HTTP/1.0 may do without; a browser never does.
+    // HTTP/1.0 clients may omit the Host header, but browsers always send it.
     host.is_none_or(names_this_machine)
 }
 

@@ -1,7 +1,8 @@
-//! Blobs: bytes that come and go as they are, whatever their size.
+//! Streaming upload and download of blobs.
 //!
-//! Invariants: a blob's row is written when its bytes are kept, so nobody is told of one that can be lost; whatever its size, a few pieces of it are in memory; and no page has its
-//! visitor's browser bring one, unless its origin is allowed.
+//! Invariants: a blob's row is written only after its bytes are stored, so an acknowledged blob is durable. Only a few
+//! chunks of a blob are in memory at a time, regardless of its size. Cross-origin uploads are accepted only from
+//! allowed origins.
 
 use super::query::Queries;
 use super::{Failure, body, cors, not_found};
@@ -27,35 +28,35 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
-/// The most bytes that a blob has.
+/// Maximum size of a blob, in bytes.
 const MOST: u64 = 64 << 30;
 
-/// How long the next piece of one may take to come.
+/// Timeout for receiving the next chunk of an upload.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// So many are taken at once; for others there is time. Each may have a part for an object store in memory.
+/// Limits concurrent uploads, because each may buffer one part for the object store. Further uploads wait.
 static PLACES: Semaphore = Semaphore::const_new(32);
 
-/// Longest media type.
+/// Maximum length of a media type, in bytes.
 const MAX_MEDIA_TYPE: usize = 255;
 
-/// A blob that is kept.
+/// A stored blob.
 #[derive(Serialize, ToSchema)]
 pub(super) struct BlobAnswer {
-    /// What other rows refer to: the SHA-256 of the bytes.
+    /// The SHA-256 digest of the content. Other rows use it to refer to the blob.
     id: String,
-    /// How many bytes it has.
+    /// The size in bytes.
     bytes: u64,
-    /// What they are.
+    /// The media type of the content.
     #[schema(example = "image/png")]
     media_type: String,
 }
 
-/// Keeps a blob.
+/// Uploads a blob.
 #[utoipa::path(post, path = "/blobs", request_body(content = Vec<u8>, content_type = "application/octet-stream"), responses(
-    (status = 201, description = "It is kept, and maybe was before", body = BlobAnswer),
-    (status = "4XX", description = "The request is wrong", body = super::ErrorAnswer),
-    (status = "5XX", description = "It cannot be kept now", body = super::ErrorAnswer),
+    (status = 201, description = "The blob was stored, or already existed", body = BlobAnswer),
+    (status = "4XX", description = "The request is invalid", body = super::ErrorAnswer),
+    (status = "5XX", description = "The blob could not be stored", body = super::ErrorAnswer),
 ), security((), ("basic" = []), ("bearer" = [])))]
 pub(super) async fn add(
     State(queries): State<Arc<Queries>>,
@@ -72,19 +73,19 @@ pub(super) async fn add(
     if body::announced_length(&request) > MOST {
         return Err(Failure::with_status(StatusCode::PAYLOAD_TOO_LARGE, too_large()));
     }
-    let _place = PLACES.acquire().await.map_err(|_| Error::internal("blobs are not taken any more"))?;
+    let _place = PLACES.acquire().await.map_err(|_| Error::internal("blob upload semaphore is closed"))?;
     let site = database.catalog().object_store().cloned();
     let store = database.objects(Objects::At(site.as_ref()))?;
     let object = random_name()?;
     let (pieces, digest) = digested(request.into_body().into_data_stream());
     store.write(&object, pieces).await?;
-    let (id, bytes) = digest.await.map_err(|_| Error::internal("a blob was kept without its digest"))?;
+    let (id, bytes) = digest.await.map_err(|_| Error::internal("blob upload finished without a digest"))?;
     let blob = Blob { id, bytes, media_type, object, site: site.as_ref().map(|site| site.name.clone()) };
     let startup = queries.startup(user, Some(BOOTSTRAP_ROLE.to_owned()));
-    // In a task of its own: a client that goes away leaves neither half.
+    // Run in a separate task, so that a client disconnect cannot interrupt the row write or the cleanup.
     let written = tokio::spawn(async move {
         let written = write(&*database, startup, &blob, site.as_ref()).await;
-        // Of an error's outcome nobody may know; then the sweeper finds out.
+        // If the commit outcome is unknown, keep the object. The sweeper removes it later if no row refers to it.
         let unknown = written.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate);
         if !matches!(written, Ok(None)) && !unknown {
             let _ = store.remove(&blob.object).await;
@@ -92,12 +93,13 @@ pub(super) async fn add(
         written.map(|before| before.unwrap_or(blob))
     });
     let Blob { id, bytes, media_type, .. } =
-        written.await.map_err(|e| Error::internal(format!("keeping a blob failed: {e}")))??;
+        written.await.map_err(|e| Error::internal(format!("could not store blob: {e}")))??;
     let location = [(header::LOCATION, format!("/blobs/{id}"))];
     Ok((StatusCode::CREATED, location, Json(BlobAnswer { id, bytes, media_type })).into_response())
 }
 
-/// Writes the row of a blob whose bytes are kept; gives back the one that there was, if it has its bytes.
+/// Inserts the row for a blob whose bytes are already stored. Returns the existing blob with the same ID, unless its
+/// bytes have been lost, in which case it is replaced.
 async fn write(database: &dyn Database, startup: Startup, blob: &Blob, site: Option<&Site>) -> Result<Option<Blob>> {
     let mut session = database.connect(startup).await?;
     let mut written = session.add_blob(blob, site, None).await;
@@ -115,11 +117,11 @@ async fn is_lost(database: &dyn Database, blob: &Blob) -> bool {
     matches!(first.await, Err(error) if matches!(error.kind(), ErrorKind::NoRow | ErrorKind::Io | ErrorKind::UndefinedObject))
 }
 
-/// Gives a blob.
-#[utoipa::path(get, path = "/blobs/{id}", params(("id" = String, Path, description = "Its id")), responses(
-    (status = 200, description = "Its bytes", body = Vec<u8>, content_type = "application/octet-stream"),
-    (status = 206, description = "The part that was asked for"),
-    (status = 404, description = "There is none", body = super::ErrorAnswer),
+/// Downloads a blob.
+#[utoipa::path(get, path = "/blobs/{id}", params(("id" = String, Path, description = "The blob ID")), responses(
+    (status = 200, description = "The content of the blob", body = Vec<u8>, content_type = "application/octet-stream"),
+    (status = 206, description = "The requested byte range"),
+    (status = 404, description = "The blob does not exist", body = super::ErrorAnswer),
 ), security((), ("basic" = []), ("bearer" = [])))]
 pub(super) async fn get(
     State(queries): State<Arc<Queries>>,
@@ -133,11 +135,11 @@ pub(super) async fn get(
     let Some(blob) = find(&queries, &*database, user, &id).await? else {
         return Err(not_found(request.uri().clone()).await);
     };
-    // It never changes.
+    // Blobs are immutable, so clients can cache them indefinitely.
     respond(&*database, request.method(), request.headers(), &blob, "private, max-age=31536000, immutable").await
 }
 
-/// The blob of this id, for whoever may see it.
+/// Looks up a blob by ID. The caller must have checked the user's privileges.
 pub(super) async fn find(queries: &Queries, database: &dyn Database, user: String, id: &str) -> Result<Option<Blob>> {
     let mut session = database.connect(queries.startup(user, Some(BOOTSTRAP_ROLE.to_owned()))).await?;
     let found = session.find_blob(id).await;
@@ -157,7 +159,8 @@ pub(super) fn permitted(catalog: &Catalog, user: &str, wanted: Privileges) -> Re
         .hint("GRANT INSERT, SELECT, REFERENCES ON atoll.blobs TO …"))
 }
 
-/// Browsers send a page's bytes without asking the server first, and say whose page it is.
+/// Rejects cross-origin uploads. Browsers can send these without a preflight request, but they include an `Origin`
+/// header.
 fn check_origin(headers: &HeaderMap) -> Result<()> {
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let Some(origin) = text(header::ORIGIN) else { return Ok(()) };
@@ -165,35 +168,35 @@ fn check_origin(headers: &HeaderMap) -> Result<()> {
     if origin.split_once("://").is_some_and(|(_, from)| from.eq_ignore_ascii_case(host)) {
         return Ok(());
     }
-    Err(Error::new(ErrorKind::InsufficientPrivilege, format!("pages of {origin} cannot bring blobs"))
-        .hint("Add the origin to the setting cors_origins."))
+    Err(Error::new(ErrorKind::InsufficientPrivilege, format!("blob uploads from origin {origin} are not allowed"))
+        .hint("Add the origin to the cors_origins setting."))
 }
 
 fn media_type(headers: &HeaderMap) -> Result<String> {
     if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-        return Err(Error::unsupported("bytes that are encoded for their way are not taken")
-            .hint("Leave out Content-Encoding; a compressed file is a blob like any other."));
+        return Err(Error::unsupported("Content-Encoding is not supported for blobs")
+            .hint("Omit the Content-Encoding header. A compressed file can be uploaded as an ordinary blob."));
     }
     let given = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default().trim();
     if given.to_ascii_lowercase().starts_with("multipart/") {
-        return Err(Error::unsupported("a form with files is not taken")
-            .hint("Send one file's bytes as they are: curl --data-binary @FILE -H 'Content-Type: image/png' …"));
+        return Err(Error::unsupported("multipart uploads are not supported")
+            .hint("Send the file as the request body: curl --data-binary @FILE -H 'Content-Type: image/png' …"));
     }
-    // What curl says of bytes of which it was told nothing.
+    // curl sends the form type by default when no Content-Type is specified.
     if given.is_empty() || given.eq_ignore_ascii_case("application/x-www-form-urlencoded") {
         return Ok("application/octet-stream".to_owned());
     }
     let (kind, rest) = given.split_once('/').unwrap_or_default();
     let is_word = |text: &str| !text.is_empty() && !text.contains([',', '/', ' ', ';']);
     if given.len() > MAX_MEDIA_TYPE || !is_word(kind) || !is_word(rest.split(';').next().unwrap_or_default().trim()) {
-        return Err(Error::new(ErrorKind::InvalidText, format!("\"{given}\" is no media type")));
+        return Err(Error::new(ErrorKind::InvalidText, format!("invalid media type \"{given}\"")));
     }
     Ok(given.to_owned())
 }
 
 fn random_name() -> Result<String> {
     let mut bytes = [0; 16];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| Error::internal("there are no random numbers"))?;
+    SystemRandom::new().fill(&mut bytes).map_err(|_| Error::internal("could not generate random bytes"))?;
     Ok(hexadecimal(&bytes))
 }
 
@@ -201,12 +204,13 @@ fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The bytes of a request, and, after the last of them, their digest and number.
+/// Wraps a request body in a stream that hashes it. The receiver yields the SHA-256 digest and the size once the stream
+/// ends.
 fn digested(body: BodyDataStream) -> (ObjectBytes, tokio::sync::oneshot::Receiver<(String, u64)>) {
     let (told, hears) = tokio::sync::oneshot::channel();
     let state = (body, Context::new(&SHA256), 0_u64, Some(told));
     let pieces = stream::try_unfold(state, |(mut body, mut context, mut count, mut told)| async move {
-        let next = timeout(PATIENCE, body.next()).await.map_err(|_| broken(&"the next bytes did not come in time"))?;
+        let next = timeout(PATIENCE, body.next()).await.map_err(|_| broken(&"timed out waiting for data"))?;
         match next {
             Some(piece) => {
                 let piece = piece.map_err(|e| broken(&e))?;
@@ -233,10 +237,10 @@ fn too_large() -> Error {
 }
 
 fn broken(why: &dyn std::fmt::Display) -> Error {
-    Error::new(ErrorKind::ProtocolViolation, format!("the body of the request broke off: {why}"))
+    Error::new(ErrorKind::ProtocolViolation, format!("could not read request body: {why}"))
 }
 
-/// Answers with a blob's bytes, or with those that the request wants.
+/// Builds the response for a blob, honoring range and conditional headers.
 pub(super) async fn respond(
     database: &dyn Database,
     method: &Method,
@@ -254,7 +258,7 @@ pub(super) async fn respond(
         .header(header::CACHE_CONTROL, keep)
         .header(header::ACCEPT_RANGES, "bytes")
         .header(header::CONTENT_TYPE, &blob.media_type)
-        // A page that somebody has brought is no page of this server's.
+        // Sandbox uploaded HTML, so that it cannot act with this server's origin.
         .header(
             header::CONTENT_SECURITY_POLICY,
             "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:",
@@ -285,11 +289,12 @@ pub(super) async fn respond(
         return finished(response.body(Body::empty()));
     }
     let bytes = database.objects(Objects::Of(blob))?.read(&blob.object, range).await?;
-    let bytes = bytes.inspect_err(|error| tracing::warn!(%error, "a blob could not be read to its end"));
+    let bytes = bytes.inspect_err(|error| tracing::warn!(%error, "could not finish reading blob"));
     finished(response.body(Body::from_stream(bytes)))
 }
 
-/// The bytes that a request wants of so many. `None`: all, as it wants several parts, or says something else; `Some(None)`: there are none such.
+/// Parses a `Range` header for a blob of `bytes` bytes. Returns `None` if the header has several ranges or is
+/// malformed, in which case the whole blob is sent. Returns `Some(None)` if the range is unsatisfiable.
 fn range(wanted: &str, bytes: u64) -> Option<Option<Range<u64>>> {
     let (from, to) = wanted.trim().strip_prefix("bytes=")?.split_once('-')?;
     let number = |text: &str| text.trim().parse::<u64>().ok();

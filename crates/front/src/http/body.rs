@@ -1,8 +1,9 @@
-//! Bodies of requests, which are JSON.
+//! Reads JSON request bodies.
 //!
-//! Invariant: no web page has its visitor's browser change anything here. Before browsers send a page's JSON they ask the server, which does not agree;
-//! and what can do without a body is not taken without one from a page, which browsers give away by its `Origin`.
-//! The exception is a page whose origin [`cors`] allows for the route.
+//! Invariant: a web page cannot make a browser send a cross-origin request that modifies data. Browsers send a
+//! preflight request before cross-origin JSON, and the server does not approve it. A POST with an `Origin` header must
+//! have a JSON body even where the body is otherwise optional. The exception is an origin that [`cors`] allows for the
+//! route.
 
 use super::{Failure, cors};
 use atoll_model::{Error, ErrorKind};
@@ -12,7 +13,7 @@ use axum::http::{Method, StatusCode, header};
 use hyper::body::Body as _;
 use serde::de::DeserializeOwned;
 
-/// The largest JSON body in bytes, as an extension of each request.
+/// The maximum size of a JSON body in bytes. Attached to each request as an extension.
 #[derive(Clone, Copy)]
 pub(super) struct MaxBytes(pub(super) usize);
 
@@ -22,7 +23,7 @@ pub(super) fn announced_length(request: &Request) -> u64 {
     request.body().size_hint().lower()
 }
 
-/// Reads it.
+/// Reads and deserializes the JSON body.
 pub(super) async fn required<T: DeserializeOwned>(request: Request) -> Result<T, Failure> {
     // A client without `Expect` is already sending, and might miss a response that comes before its body is read.
     if request.headers().contains_key(header::EXPECT)
@@ -39,7 +40,8 @@ pub(super) async fn required<T: DeserializeOwned>(request: Request) -> Result<T,
     })
 }
 
-/// Reads it if there is one. Before other methods than POST, browsers ask the server as well.
+/// Reads the JSON body, or returns the default if it is empty. A POST from a web page must have a body, because
+/// browsers send a preflight request for the other write methods but not for an empty POST.
 pub(super) async fn optional<T: DeserializeOwned + Default>(request: Request) -> Result<T, Failure> {
     let may_be_unasked = request.method() == Method::POST
         && request.headers().contains_key(header::ORIGIN)
@@ -50,7 +52,7 @@ pub(super) async fn optional<T: DeserializeOwned + Default>(request: Request) ->
     required(request).await
 }
 
-/// Makes sure that there is none, or an empty object: pages have to send one.
+/// Checks that the body is absent or an empty object. Web pages must send the empty object with a POST.
 pub(super) async fn none(request: Request) -> Result<(), Failure> {
     #[derive(Default, serde::Deserialize)]
     #[serde(deny_unknown_fields)]

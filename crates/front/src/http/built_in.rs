@@ -1,7 +1,8 @@
-//! The paths at which Atoll answers unless an endpoint does: `/data/…` and `/cluster/actions/…`. What their handlers share.
+//! Shared code for the built-in routes `/data/…` and `/cluster/actions/…`. An endpoint at the same path takes
+//! precedence.
 //!
-//! Invariants: such a request is one SQL statement with the caller's own privileges. Names get into it from the catalog, quoted; what the request says, as a parameter
-//! or a quoted text. Whatever it says that nobody asks for is refused.
+//! Invariants: each request runs one SQL statement with the caller's privileges. Identifiers come from the catalog and
+//! are quoted. Request values are passed as parameters or quoted literals. Unrecognized parameters are rejected.
 
 use super::endpoints::Endpoints;
 use super::json::Given;
@@ -18,16 +19,16 @@ use percent_encoding::percent_decode_str;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The table of a request that names none.
+/// The table used when a request does not specify one.
 const DEFAULT_TABLE: &str = "records";
 
-/// What a path leads to.
+/// The built-in route that a path resolves to.
 enum Found<'a> {
     Data(data::Target<'a>),
     Action(actions::Action),
 }
 
-/// Answers a request for which there is no endpoint. `path`: its parts, decoded.
+/// Handles a request that matches no endpoint. `path` holds the percent-decoded path segments.
 pub(super) async fn call(
     endpoints: &Endpoints,
     database: &dyn Database,
@@ -59,7 +60,7 @@ pub(super) async fn call(
     response
 }
 
-/// Who has asked.
+/// The authenticated user of a request, and the handles needed to run statements as that user.
 pub(super) struct Caller<'a> {
     pub(super) queries: &'a Arc<Queries>,
     pub(super) database: &'a dyn Database,
@@ -68,10 +69,10 @@ pub(super) struct Caller<'a> {
 }
 
 impl Caller<'_> {
-    /// A user's table.
+    /// Looks up a user table by name, or the default table if `name` is `None`.
     ///
     /// # Errors
-    /// 404
+    /// 404 if the table does not exist.
     pub(super) fn table(&self, name: Option<&str>) -> Result<&Table, Failure> {
         let wanted = name.unwrap_or(DEFAULT_TABLE);
         let table = self.catalog.table(wanted).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA));
@@ -79,70 +80,78 @@ impl Caller<'_> {
             let error = Error::new(ErrorKind::UndefinedTable, format!("table \"{wanted}\" does not exist"));
             Failure::with_status(
                 StatusCode::NOT_FOUND,
-                if name.is_none() { error.hint("Name one: table=…") } else { error },
+                if name.is_none() { error.hint("Specify a table with the \"table\" parameter.") } else { error },
             )
         })
     }
 
-    /// Runs a statement.
+    /// Runs a statement as the caller.
     ///
     /// # Errors
-    /// Its own, without a position: the caller has not written it.
+    /// The statement's error, without its position, because the client did not write the SQL.
     pub(super) async fn ask(&self, sql: String, params: Vec<Given>, terms: Terms) -> Result<QueryAnswer> {
         let (startup, step) = (self.queries.startup(self.user.clone(), None), Step { sql, declared: vec![], params });
         self.queries.clone().ask(self.database, startup, vec![step], terms).await.map_err(Error::without_position)
     }
 }
 
-/// The query string of a request, from which handlers take what they know.
+/// The query parameters of a request. Handlers remove the parameters that they recognize.
 pub(super) struct Parameters(Vec<(String, String)>);
 
 impl Parameters {
+    /// Parses the query string of `uri`.
+    ///
     /// # Errors
-    /// 22021 for what is not UTF-8, which would be written with other characters in its place.
+    /// 22021 for invalid UTF-8. Lossy decoding would store different characters than the client sent.
     pub(super) fn of(uri: &Uri) -> Result<Parameters> {
         let decoded = |text: &str| {
             let text = text.replace('+', " ");
             let decoded = percent_decode_str(&text).decode_utf8().map(String::from);
-            decoded.map_err(|_| Error::new(ErrorKind::InvalidEncoding, "the query string is not UTF-8"))
+            decoded.map_err(|_| Error::new(ErrorKind::InvalidEncoding, "query string is not valid UTF-8"))
         };
         let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
         let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         pairs.map(|(name, value)| Ok((decoded(name)?, decoded(value)?))).collect::<Result<_>>().map(Parameters)
     }
 
-    /// All values of a name, in their order.
+    /// Removes and returns all values of a parameter, in request order.
     pub(super) fn all(&mut self, name: &str) -> Vec<String> {
         self.0.extract_if(.., |(known, _)| known == name).map(|(_, value)| value).collect()
     }
 
+    /// Removes and parses a parameter, if present.
+    ///
     /// # Errors
-    /// 22023: it is given several times, or is no `T`.
+    /// 22023 if it is repeated or is not a valid `T`.
     pub(super) fn optional<T: FromStr>(&mut self, name: &str) -> Result<Option<T>> {
         match self.all(name).as_slice() {
             [] => Ok(None),
             [one] => one.parse().map(Some).map_err(|_| invalid(format!("invalid value for \"{name}\": \"{one}\""))),
-            _ => Err(invalid(format!("\"{name}\" is given more than once"))),
+            _ => Err(invalid(format!("parameter \"{name}\" specified more than once"))),
         }
     }
 
+    /// Removes and parses a required parameter.
+    ///
     /// # Errors
-    /// As [`Parameters::optional`]; 42P02.
+    /// 42P02 if it is missing. See also [`Parameters::optional`].
     pub(super) fn required<T: FromStr>(&mut self, name: &str) -> Result<T> {
         self.optional(name)?.ok_or_else(|| missing(name))
     }
 
-    /// All that is left.
+    /// Returns the remaining parameters.
     pub(super) fn rest(self) -> Vec<(String, String)> {
         self.0
     }
 
+    /// Checks that all parameters have been consumed.
+    ///
     /// # Errors
-    /// 42P02 if anything is left.
+    /// 42P02 if any remain.
     pub(super) fn end(self) -> Result<()> {
         let Some((name, _)) = self.0.first() else { return Ok(()) };
-        Err(Error::new(ErrorKind::UndefinedParameter, format!("there is no parameter \"{name}\""))
-            .hint("/openapi.json describes what each path takes."))
+        Err(Error::new(ErrorKind::UndefinedParameter, format!("unrecognized parameter \"{name}\""))
+            .hint("See /openapi.json for the parameters that each path accepts."))
     }
 }
 
@@ -151,18 +160,18 @@ pub(super) fn invalid(message: String) -> Error {
 }
 
 pub(super) fn missing(name: &str) -> Error {
-    Error::new(ErrorKind::UndefinedParameter, format!("the parameter \"{name}\" is missing"))
+    Error::new(ErrorKind::UndefinedParameter, format!("missing required parameter \"{name}\""))
 }
 
-/// A name, as SQL has it.
+/// Quotes an SQL identifier.
 pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// The answer to another method than those `allowed`.
+/// Builds a 405 response that lists the `allowed` methods.
 pub(super) fn not_allowed(method: &Method, uri: &Uri, allowed: &str) -> Response {
-    let error =
-        Error::unsupported(format!("{} does not take {method}", uri.path())).hint(format!("It takes {allowed}."));
+    let error = Error::unsupported(format!("path \"{}\" does not support method {method}", uri.path()))
+        .hint(format!("Allowed methods: {allowed}."));
     let mut response = Failure::with_status(StatusCode::METHOD_NOT_ALLOWED, error).into_response();
     if let Ok(allowed) = HeaderValue::from_str(allowed) {
         response.headers_mut().insert(header::ALLOW, allowed);

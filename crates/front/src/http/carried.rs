@@ -1,7 +1,8 @@
-//! What a client carries from one request to the next, at whichever node: its session's clock, and the id of a write that it sends again.
+//! Session state that a client passes between requests, possibly to different nodes: the session clock, and the request
+//! ID of a retried write.
 //!
-//! Invariant: a request is a session of its own, so these are that session's settings, in force before its first statement. The clock goes back with errors too:
-//! after 40003 something is written.
+//! Invariant: each request runs in its own session, and these values are applied as session settings before its first
+//! statement. Error responses also carry the clock, because a write may have been applied despite error 40003.
 
 use super::Failure;
 use atoll_model::{Error, ErrorKind, Result};
@@ -12,37 +13,39 @@ use serde::Serialize;
 use std::sync::{Arc, OnceLock};
 use utoipa::ToSchema;
 
-/// The header that has the clock, in both directions.
+/// The request and response header that holds the session clock.
 pub(super) const SESSION: HeaderName = HeaderName::from_static("atoll-session");
 
 const CLOCK: &str = "atoll.session_clock";
 
-/// That of one request.
+/// The session clocks and request ID of one request.
 #[derive(Default)]
 pub(super) struct Carried {
-    /// A request may follow several sessions.
+    /// The clocks sent by the client. A request can depend on several sessions.
     clocks: Vec<String>,
     request_id: Option<String>,
-    /// The clock when the request's transaction has ended.
+    /// The session clock after the request's transaction has ended.
     left: OnceLock<String>,
 }
 
 impl Carried {
+    /// Reads the session clocks from `headers`.
+    ///
     /// # Errors
-    /// 22023 for a header that is no text.
+    /// 22023 if a header value is not valid text.
     pub(super) fn of(headers: &HeaderMap, request_id: Option<&str>) -> Result<Arc<Carried>> {
         let text = |value: &HeaderValue| value.to_str().map(str::to_owned);
         let clocks = headers.get_all(SESSION).iter().map(text).collect::<Result<_, _>>().map_err(|_| {
-            Error::new(ErrorKind::InvalidParameterValue, "Atoll-Session is no session's clock")
-                .hint("Send it as the last answer had it.")
+            Error::new(ErrorKind::InvalidParameterValue, "invalid session clock in Atoll-Session header")
+                .hint("Send the header exactly as it appeared in the last response.")
         })?;
         Ok(Arc::new(Carried { clocks, request_id: request_id.map(str::to_owned), left: OnceLock::new() }))
     }
 
-    /// Gives it to the request's session.
+    /// Applies the clocks and the request ID to `session`.
     ///
     /// # Errors
-    /// 22023 for what is no clock, or no id.
+    /// 22023 for an invalid clock or request ID.
     pub(super) fn enter(&self, session: &mut dyn Session) -> Result<()> {
         for clock in self.clocks.iter().filter(|clock| !clock.is_empty()) {
             session.set_setting(CLOCK, clock)?;
@@ -50,15 +53,15 @@ impl Carried {
         self.request_id.as_ref().map_or(Ok(()), |id| session.set_setting("atoll.request_id", id))
     }
 
-    /// Takes the clock from the session, which has done its work.
+    /// Records the clock of `session` after the request has run.
     pub(super) fn leave(&self, session: &dyn Session) {
-        // An empty one is news to a client that has sent one.
+        // If the client sent a clock, return even an empty one so that the client replaces its own.
         if let Some(clock) = session.setting(CLOCK).filter(|clock| !clock.is_empty() || !self.clocks.is_empty()) {
             self.left.get_or_init(|| clock);
         }
     }
 
-    /// An answer, with the clock.
+    /// Converts a handler result into a response and adds the session clock header.
     pub(super) fn onto(&self, answer: Result<impl IntoResponse, Failure>) -> Response {
         let mut response = answer.into_response();
         if let Some(clock) = self.left.get().and_then(|clock| HeaderValue::from_str(clock).ok()) {
@@ -68,17 +71,17 @@ impl Carried {
     }
 }
 
-/// How many had a write to a leaderless table on disk when it was acknowledged.
+/// The number of durable acknowledgments that a write to a leaderless table had when it was confirmed.
 #[derive(Clone, Copy, Serialize, ToSchema)]
 pub(super) struct Achieved {
-    /// Copies.
+    /// Acknowledgments from replicas.
     natural: u32,
-    /// Sites that stand in for copies.
+    /// Acknowledgments from sites that store hints for unavailable replicas.
     hinted: u32,
 }
 
 impl Achieved {
-    /// Of a session's last commit, if that has written to such a table.
+    /// Returns the counts for the session's last commit, if it wrote to a leaderless table.
     pub(super) fn of(session: &dyn Session) -> Option<Achieved> {
         let text = session.setting("atoll.last_write")?;
         let number = |name| text.split(' ').find_map(|part| part.strip_prefix(name))?.parse().ok();

@@ -1,6 +1,7 @@
-//! What a node shows of its cluster and does for it: elections, timestamps, figures of nodes and members.
+//! Cluster routes: elections, timestamps, and metrics of nodes and replica group members.
 //!
-//! Invariant: only a superuser changes who coordinates or leads; what changes nothing is for whoever may see the node's state.
+//! Invariant: only a superuser can change the coordinator or a group's leader. The other routes are open to any client
+//! that may view the node's status.
 
 use super::auth::Guard;
 use super::groups::{self, LeaderElection, MemberMetrics};
@@ -19,13 +20,13 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use utoipa::ToSchema;
 
-/// Timestamps in one answer, at most.
+/// Maximum number of timestamps per request.
 const TIMESTAMPS: u16 = 1000;
 
-/// Nodes that have series of their own, at most.
+/// Maximum number of nodes for which metric series are exported.
 const NODES: usize = 1000;
 
-/// Who may ask for elections, and who makes them.
+/// State of the election handler.
 pub(super) struct Elections {
     pub(super) guard: Arc<Guard>,
     pub(super) database_name: String,
@@ -46,23 +47,25 @@ impl Elections {
         if settings.iter().any(|(name, value)| name == "is_superuser" && value == "on") {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::InsufficientPrivilege, "must be superuser to ask for an election"))
+        Err(Error::new(ErrorKind::InsufficientPrivilege, "must be superuser to start an election"))
     }
 }
 
-/// How to elect.
+/// Options for an election.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ElectionRequest {
-    /// The replica group whose leader is elected. Without it: in a cluster, the node that coordinates; otherwise the leader of the only group.
+    /// The replica group whose leader to elect. If omitted, a cluster elects its coordinator, and a standalone server
+    /// elects the leader of its only group.
     group: Option<String>,
-    /// `raft`: any that is up to date; `bully`: the node with the highest number, or the last member; `seer`: the one with the shortest predicted delay of a
-    /// commit. Without it, the group's own, or the one that the node was started with.
+    /// The election policy. `raft` picks any up-to-date candidate, `bully` the node with the highest number or the last
+    /// member, and `seer` the candidate with the lowest predicted commit latency. Defaults to the group's policy, or
+    /// the policy that the node was started with.
     #[schema(example = "seer")]
     policy: Option<String>,
 }
 
-/// How an election has ended.
+/// The result of an election.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(super) enum Elected {
@@ -70,18 +73,19 @@ pub(super) enum Elected {
     Leader(LeaderElection),
 }
 
-/// Finds out now which member should lead a replica group, or which node should coordinate the cluster. If it is another one than before, that takes over.
+/// Starts an election for a replica group's leader or the cluster's coordinator. The winner takes over if it does not
+/// already hold the role.
 #[utoipa::path(
     post,
     path = "/elect-leader",
     request_body = Option<ElectionRequest>,
     responses(
-        (status = 200, description = "Who leads or is nominated, and how each one scored", body = Elected),
-        (status = 403, description = "The user is no superuser", body = super::ErrorAnswer),
-        (status = 404, description = "There is no such group", body = super::ErrorAnswer),
-        (status = 409, description = "There is neither a cluster nor a group", body = super::ErrorAnswer),
-        (status = "4XX", description = "The request is wrong", body = super::ErrorAnswer),
-        (status = "5XX", description = "No election is possible now", body = super::ErrorAnswer),
+        (status = 200, description = "The leader or nominee, and each candidate's score", body = Elected),
+        (status = 403, description = "The user is not a superuser", body = super::ErrorAnswer),
+        (status = 404, description = "The group does not exist", body = super::ErrorAnswer),
+        (status = 409, description = "The server is not in a cluster and has no replica group", body = super::ErrorAnswer),
+        (status = "4XX", description = "The request is invalid", body = super::ErrorAnswer),
+        (status = "5XX", description = "The election could not be held", body = super::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
@@ -103,29 +107,30 @@ pub(super) async fn elect(
     Ok(Json(Elected::Leader(LeaderElection::new(group, election))))
 }
 
-/// How many timestamps.
+/// A request for timestamps.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TimestampRequest {
-    /// One, if nothing is said.
+    /// The number of timestamps. Defaults to 1.
     #[schema(minimum = 1, maximum = 1000)]
     count: Option<u16>,
 }
 
-/// Timestamps.
+/// The allocated timestamps.
 #[derive(Serialize, ToSchema)]
 pub(super) struct TimestampAnswer {
-    /// In ascending order.
+    /// The timestamps in ascending order.
     timestamps: Vec<u64>,
 }
 
-/// Draws a timestamp: unique in the database, and greater than each that was received anywhere before this was asked.
+/// Allocates a timestamp. The timestamp is unique in the database and greater than any that a client received before
+/// this request.
 #[utoipa::path(
     get,
     path = "/timestamp",
     responses(
         (status = 200, description = "A timestamp", body = TimestampAnswer),
-        (status = "5XX", description = "Too few timestamp servers answer", body = super::ErrorAnswer),
+        (status = "5XX", description = "Too few timestamp servers are available", body = super::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
@@ -133,15 +138,15 @@ pub(super) async fn timestamp(State(process): State<Arc<dyn Process>>) -> Result
     draw(&*process, 1).await
 }
 
-/// Draws several timestamps at once.
+/// Allocates several timestamps at once.
 #[utoipa::path(
     post,
     path = "/timestamp",
     request_body = Option<TimestampRequest>,
     responses(
-        (status = 200, description = "So many timestamps", body = TimestampAnswer),
-        (status = "4XX", description = "The request is wrong", body = super::ErrorAnswer),
-        (status = "5XX", description = "Too few timestamp servers answer", body = super::ErrorAnswer),
+        (status = 200, description = "The requested timestamps", body = TimestampAnswer),
+        (status = "4XX", description = "The request is invalid", body = super::ErrorAnswer),
+        (status = "5XX", description = "Too few timestamp servers are available", body = super::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
@@ -152,7 +157,7 @@ pub(super) async fn timestamps(
     let TimestampRequest { count } = body::optional(request).await?;
     let count = count.unwrap_or(1);
     if !(1..=TIMESTAMPS).contains(&count) {
-        let message = format!("from 1 to {TIMESTAMPS} timestamps can be drawn at once, not {count}");
+        let message = format!("timestamp count must be between 1 and {TIMESTAMPS}, not {count}");
         return Err(Error::new(ErrorKind::InvalidParameterValue, message).into());
     }
     draw(&*process, count).await
@@ -163,7 +168,7 @@ async fn draw(process: &dyn Process, count: u16) -> Result<Json<TimestampAnswer>
     Ok(Json(TimestampAnswer { timestamps: drawn.into_iter().map(|timestamp| timestamp.0).collect() }))
 }
 
-/// Figures of a node, or of a member of replica groups.
+/// The metrics of a node or a replica group member.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(super) enum Metrics {
@@ -171,14 +176,14 @@ pub(super) enum Metrics {
     Member(MemberMetrics),
 }
 
-/// Shows what this node knows of a node of the cluster, or of a member of replica groups.
+/// Returns this node's view of a cluster node or a replica group member.
 #[utoipa::path(
     get,
     path = "/metrics/{node}",
-    params(("node" = String, Path, description = "A node's number, or a member's name")),
+    params(("node" = String, Path, description = "A node number or a member name")),
     responses(
-        (status = 200, description = "Its state and figures", body = Metrics),
-        (status = 404, description = "There is no such node or member", body = super::ErrorAnswer),
+        (status = 200, description = "The state and metrics of the node or member", body = Metrics),
+        (status = 404, description = "The node or member does not exist", body = super::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
@@ -196,30 +201,34 @@ pub(super) async fn node_metrics(
     }
     let known: Vec<String> = nodes.iter().take(NODES).map(|node| node.node.to_string()).collect();
     let mut hint = match known.is_empty() {
-        true => "This process is a database by itself: its metrics are at /metrics.".to_owned(),
+        true => "This is a standalone server. Its metrics are at /metrics.".to_owned(),
         false => format!("The nodes of this cluster are {}.", known.join(", ")),
     };
     let members: BTreeSet<&str> = groups.iter().flat_map(|group| &group.members).map(|m| m.name.as_str()).collect();
     if !members.is_empty() {
         hint += &format!(" The members of replica groups are {}.", Vec::from_iter(members).join(", "));
     }
-    let error = Error::new(ErrorKind::UndefinedObject, format!("there is no node or member \"{name}\"")).hint(hint);
+    let error = Error::new(ErrorKind::UndefinedObject, format!("node or member \"{name}\" does not exist")).hint(hint);
     Err(Failure::with_status(StatusCode::NOT_FOUND, error))
 }
 
-/// A metric of nodes: name, description, and what it is of a node, if that is known.
+/// A gauge's name, help text and value. The value is `None` while it is unknown.
 type Gauge = (&'static str, &'static str, fn(&NodeMetrics) -> Option<f64>);
 
 const GAUGES: [Gauge; 9] = [
-    ("atoll_node_alive", "1 for a node that is heard", |n| flag(n.state == NodeInfo::ALIVE)),
-    ("atoll_node_coordinates", "1 for the node that runs the transactions", |n| flag(n.coordinates)),
-    ("atoll_node_leads", "1 for the node that leads the replicated catalog", |n| flag(n.leads)),
-    ("atoll_node_lag_entries", "Entries of the catalog's log that a node has yet to get", |n| Some(n.lag? as f64)),
-    ("atoll_node_round_trip_seconds", "Time of a question to a node and its answer", |n| seconds(n.round_trip_us?)),
-    ("atoll_node_uptime_seconds", "For how long a node has been up", |n| Some(n.uptime_s as f64)),
-    ("atoll_node_crashes", "Runs of a node that ended without leaving", |n| Some(n.crashes.into())),
-    ("atoll_node_load_ratio", "The part of its processors that a node uses", |n| Some(n.load)),
-    ("atoll_node_apply_seconds", "Time in which a node writes a change durably", |n| seconds(n.apply_us)),
+    ("atoll_node_alive", "1 if the node is alive according to the failure detector", |n| {
+        flag(n.state == NodeInfo::ALIVE)
+    }),
+    ("atoll_node_coordinates", "1 if the node coordinates transactions", |n| flag(n.coordinates)),
+    ("atoll_node_leads", "1 if the node is the leader of the catalog log", |n| flag(n.leads)),
+    ("atoll_node_lag_entries", "Catalog log entries that the node has not yet received", |n| Some(n.lag? as f64)),
+    ("atoll_node_round_trip_seconds", "Round-trip time of a request to the node", |n| seconds(n.round_trip_us?)),
+    ("atoll_node_uptime_seconds", "Time since the node started", |n| Some(n.uptime_s as f64)),
+    ("atoll_node_crashes", "Number of times that the node stopped without a clean shutdown", |n| {
+        Some(n.crashes.into())
+    }),
+    ("atoll_node_load_ratio", "CPU utilization of the node, from 0 to 1", |n| Some(n.load)),
+    ("atoll_node_apply_seconds", "Time that the node takes to write a change durably", |n| seconds(n.apply_us)),
 ];
 
 fn flag(is_so: bool) -> Option<f64> {
@@ -230,7 +239,8 @@ fn seconds(micros: u64) -> Option<f64> {
     Some(micros as f64 / 1e6)
 }
 
-/// Figures of nodes in Prometheus' text format. They are written as they are known now, so that a node that is gone leaves no series behind.
+/// Appends the node gauges to `out` in the Prometheus text format. The series are rebuilt for each scrape, so a removed
+/// node leaves none behind.
 pub(super) fn write_gauges(nodes: &[NodeMetrics], out: &mut String) {
     let nodes = &nodes[..nodes.len().min(NODES)];
     for (name, help, figure) in GAUGES.iter().filter(|_| !nodes.is_empty()) {

@@ -1,7 +1,7 @@
-//! The console: the files of `console/`, as they are committed.
+//! Serves the web console from the files in `console/`, without a build step.
 //!
-//! Invariant: they hold no data, so anybody may have them; the page asks `POST /query` for all of it. It may load nothing from elsewhere, put no
-//! text into the document as markup, and stand in no other page's frame.
+//! Invariant: the files contain no data and need no authentication. The page fetches all data through `POST /query`.
+//! Its content security policy forbids loading from other origins, inserting text as markup, and embedding in frames.
 
 use super::{Failure, not_found};
 use axum::extract::Request;
@@ -38,7 +38,7 @@ const FILES: &[(&str, &str)] = files![
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' blob:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
-/// Answers with one of them.
+/// Serves a console file.
 pub(super) async fn file(uri: Uri) -> Result<Response, Failure> {
     let name = uri.path().strip_prefix("/console/").filter(|name| !name.is_empty()).unwrap_or("index.html");
     let Some((_, text)) = FILES.iter().find(|(known, _)| *known == name) else { return Err(not_found(uri).await) };
@@ -57,7 +57,7 @@ pub(super) async fn file(uri: Uri) -> Result<Response, Failure> {
     Ok((headers, *text).into_response())
 }
 
-/// Leads browsers from `/` to the console, unless an endpoint answers there.
+/// Redirects browsers from `/` to the console, unless an endpoint serves that path.
 pub(super) async fn lead_browsers(request: Request, next: Next) -> Response {
     let accepted = request.headers().get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok());
     let is_browser = request.method() == Method::GET && accepted.is_some_and(|accepted| accepted.contains("text/html"));

@@ -1,6 +1,7 @@
-//! Renders the metrics of consumers in Prometheus' text format.
+//! Renders consumer metrics in the Prometheus text format.
 //!
-//! Invariant: the series are built from the database's current list for each scrape, so they end with their consumer.
+//! Invariant: the series are rebuilt from the current consumers for each scrape, so a dropped consumer leaves none
+//! behind.
 
 use atoll_ports::session::ConsumerMetrics;
 use std::fmt::Write as _;
@@ -9,12 +10,10 @@ use std::fmt::Write as _;
 type Gauge = (&'static str, &'static str, fn(&ConsumerMetrics) -> Option<f64>);
 
 const GAUGES: [Gauge; 3] = [
-    ("atoll_consumer_waiting_events", "Estimated number of events that wait for a consumer", |consumer| {
+    ("atoll_consumer_waiting_events", "Estimated number of pending events for a consumer", |consumer| {
         consumer.waiting.map(|events| events as f64)
     }),
-    ("atoll_consumer_lag_seconds", "Age of the oldest event that waits for a consumer", |consumer| {
-        consumer.lag_seconds
-    }),
+    ("atoll_consumer_lag_seconds", "Age of the oldest pending event for a consumer", |consumer| consumer.lag_seconds),
     ("atoll_consumer_failing", "1 while a consumer cannot make progress", |consumer| {
         Some(f64::from(u8::from(consumer.failing)))
     }),

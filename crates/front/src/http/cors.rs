@@ -114,8 +114,8 @@ pub(super) fn is_allowed(request: &Request) -> bool {
     request.extensions().get::<FromAllowedOrigin>().is_some()
 }
 
-/// Keeps allowed origins out of a built-in route that endpoints may shadow. The preflight cannot do so: it succeeds
-/// for such a path, because only the catalog knows whether an endpoint serves it.
+/// Rejects allowed origins on a built-in route that endpoints may shadow. The preflight check cannot do this: it
+/// succeeds for such a path, because only the catalog records whether an endpoint serves it.
 ///
 /// # Errors
 /// 42501 for a cross-origin request from an allowed origin.

@@ -1,7 +1,8 @@
-//! Endpoints: requests that run statements which are stored in the database.
+//! Endpoints: HTTP routes that run statements stored in the database.
 //!
-//! Invariants: a caller needs EXECUTE, and the statements run with the privileges of the endpoint's owner; all of a request is one transaction, of which nothing
-//! is kept when the answer is an error; whatever a request says that no statement asks for is refused, so that nobody believes it was heard.
+//! Invariants: the caller needs EXECUTE, and the statements run with the privileges of the endpoint's owner. Each
+//! request is one transaction, which is rolled back on error. Parameters that no statement uses are rejected rather
+//! than silently ignored.
 
 use super::blobs;
 use super::built_in::{self, not_allowed};
@@ -29,15 +30,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// What the handlers of endpoints share.
+/// State shared by the endpoint handlers.
 pub(super) struct Endpoints {
     pub(super) queries: Arc<Queries>,
     pub(super) access: Access,
-    /// Of everything else at this port.
+    /// The OpenAPI document for the built-in routes.
     pub(super) description: utoipa::openapi::OpenApi,
 }
 
-/// Answers whatever the router has no path for.
+/// Handles a request that matches no static route.
 pub(super) async fn call(
     State(endpoints): State<Arc<Endpoints>>,
     Extension(client): Extension<Client>,
@@ -52,7 +53,7 @@ pub(super) async fn call(
     if found.is_empty() {
         return Ok(Box::pin(built_in::call(&endpoints, &*database, client, &path, request)).await);
     }
-    // Without a body, which is the server's to leave out, HEAD is GET.
+    // Treat HEAD as GET. The HTTP server omits the body.
     let method = if request.method() == HttpMethod::HEAD { &HttpMethod::GET } else { request.method() };
     let Some(endpoint) = found.iter().find(|endpoint| endpoint.definition.method.name() == method.as_str()) else {
         let methods: Vec<&str> = found.iter().map(|endpoint| endpoint.definition.method.name()).collect();
@@ -104,12 +105,12 @@ async fn answer(
     let terms = Terms { returns: Some(endpoint.definition.returns), once, is_stamped: false, carried: carried.clone() };
     let answer = endpoints.queries.clone().ask(database, startup, steps.collect(), terms).await?;
     if endpoint.definition.returns == Returns::Blob {
-        // Ids may come from anywhere.
+        // The statement can return any blob ID, so check that the owner may read blobs.
         blobs::permitted(catalog, catalog.owner_of(endpoint.id), Privileges::SELECT)?;
         let Some(id) = blob_of(&answer)? else { return Err(not_found(uri).await) };
         let blob = blobs::find(&endpoints.queries, database, user, &id).await?;
         let Some(blob) = blob else { return Err(not_found(uri).await) };
-        // Another one may be there tomorrow.
+        // The endpoint may return a different blob later, so clients must revalidate.
         return blobs::respond(database, &wanted.0, &wanted.1, &blob, "no-cache").await;
     }
     let mut response = respond(&endpoint.definition, &answer);
@@ -119,12 +120,12 @@ async fn answer(
     Ok(response)
 }
 
-/// The id of a blob that is an endpoint's answer; `None`: it is NULL.
+/// Extracts the blob ID from an endpoint's result. Returns `None` if it is NULL.
 fn blob_of(answer: &QueryAnswer) -> Result<Option<String>, Error> {
     let rows: Result<Vec<BTreeMap<String, Option<String>>>, _> = serde_json::from_str(answer.data.get());
     let row = rows.ok().and_then(|mut rows| rows.pop()).filter(|row| row.len() == 1);
     let row = row.ok_or_else(|| {
-        Error::new(ErrorKind::InvalidObjectDefinition, "an endpoint that returns a blob has to give its id alone")
+        Error::new(ErrorKind::InvalidObjectDefinition, "endpoint that returns a blob must return only the blob ID")
     })?;
     Ok(row.into_values().next().flatten())
 }
@@ -133,14 +134,14 @@ fn may_execute(catalog: &Catalog, user: &str, endpoint: &Endpoint) -> bool {
     catalog.privileges_of(user, Securable::Relation(endpoint.id)).contain(Privileges::EXECUTE)
 }
 
-/// The parts of a path, as they were before they were put into a URL.
+/// Splits the request path into percent-decoded segments.
 fn decoded(uri: &Uri) -> Result<Vec<String>, Error> {
     let part = |part: &str| percent_decode_str(part).decode_utf8().map(|part| part.into_owned());
     let parts: Result<Vec<String>, _> = uri.path().split('/').skip(1).map(part).collect();
-    parts.map_err(|_| Error::new(ErrorKind::InvalidEncoding, "the path is not UTF-8"))
+    parts.map_err(|_| Error::new(ErrorKind::InvalidEncoding, "request path is not valid UTF-8"))
 }
 
-/// What a request gives for the parameters of an endpoint.
+/// The values that a request supplies for an endpoint's parameters.
 struct Arguments {
     texts: BTreeMap<String, Vec<String>>,
     fields: BTreeMap<String, Box<RawValue>>,
@@ -159,11 +160,11 @@ impl Arguments {
         };
         let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).map_err(|e| {
-            Error::new(ErrorKind::ProtocolViolation, format!("unreadable query string: {}", e.body_text()))
+            Error::new(ErrorKind::ProtocolViolation, format!("invalid query string: {}", e.body_text()))
         })?;
         for (name, text) in query {
             if !wants(&name) || definition.is_body(&name) {
-                return Err(refused(format!("there is no parameter \"{name}\"")).into());
+                return Err(refused(format!("unrecognized parameter \"{name}\"")).into());
             }
             texts.entry(name).or_default().push(text);
         }
@@ -178,19 +179,20 @@ impl Arguments {
         let Some(body) = body else { return Ok(arguments) };
         let takes_whole = names().any(|name| definition.is_body(name));
         let others = names().any(|name| !definition.is_body(name) && !arguments.texts.contains_key(name));
-        // An array has no fields, and a request that brings one may leave the other parameters out.
+        // If the endpoint takes the whole body, it may be an array. An array has no fields, so other parameters stay
+        // unset.
         if !takes_whole || others && body.get().starts_with('{') {
             arguments.fields = serde_json::from_str(body.get())
-                .map_err(|_| Error::new(ErrorKind::InvalidText, "the body has to be a JSON object"))?;
+                .map_err(|_| Error::new(ErrorKind::InvalidText, "request body must be a JSON object"))?;
         }
         if let Some(name) = arguments.fields.keys().find(|name| !takes_whole && !wants(name)) {
-            return Err(refused(format!("there is no parameter \"{name}\"")).into());
+            return Err(refused(format!("unrecognized parameter \"{name}\"")).into());
         }
         arguments.body = Some(body);
         Ok(arguments)
     }
 
-    /// The path says it before the body does.
+    /// Returns the value of a parameter. The path and query string take precedence over the body.
     fn value(&self, name: &str) -> Given {
         match (self.texts.get(name), self.fields.get(name)) {
             (Some(texts), _) => Given::Texts(texts.clone()),
@@ -216,14 +218,14 @@ fn respond(definition: &EndpointDefinition, answer: &QueryAnswer) -> Response {
     (wanted.unwrap_or(StatusCode::OK), headers, json.to_owned()).into_response()
 }
 
-/// Describes everything at this port: Atoll's own paths, and the endpoints that the caller may use.
+/// Returns the OpenAPI document for the built-in routes and the endpoints that the caller may execute.
 pub(super) async fn describe(
     State(endpoints): State<Arc<Endpoints>>,
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Result<Json<serde_json::Value>, Failure> {
     let mut described = serde_json::to_value(&endpoints.description)
-        .map_err(|e| Error::internal(format!("the description cannot be written: {e}")))?;
+        .map_err(|e| Error::internal(format!("could not serialize the OpenAPI document: {e}")))?;
     if !endpoints.access.is_open() {
         return Ok(Json(described));
     }
@@ -237,7 +239,7 @@ pub(super) async fn describe(
             continue;
         }
         let startup = endpoints.queries.startup(user.clone(), Some(catalog.owner_of(endpoint.id).to_owned()));
-        // One whose tables have changed since is described by its names alone.
+        // If the statements no longer prepare after a schema change, describe the parameters without types.
         let types = types(&*database, startup, &endpoint.definition).await.unwrap_or_default();
         let definition = &endpoint.definition;
         described["paths"][&definition.path][definition.method.name().to_ascii_lowercase()] =
@@ -246,7 +248,7 @@ pub(super) async fn describe(
     Ok(Json(described))
 }
 
-/// Types of an endpoint's parameters, and of the columns that it answers with.
+/// The types of an endpoint's parameters and result columns.
 #[derive(Default)]
 struct Types {
     parameters: BTreeMap<String, SqlType>,
@@ -268,7 +270,7 @@ async fn types(database: &dyn Database, startup: Startup, definition: &EndpointD
     Ok(types)
 }
 
-/// An endpoint in the words of OpenAPI.
+/// Builds the OpenAPI operation object for an endpoint.
 fn operation(definition: &EndpointDefinition, types: &Types) -> serde_json::Value {
     let schema = |name: &str| types.parameters.get(name).map_or_else(|| json!({}), schema);
     let in_path: Vec<&str> = definition.path_parameters().collect();
@@ -295,7 +297,7 @@ fn operation(definition: &EndpointDefinition, types: &Types) -> serde_json::Valu
         (definition.status.unwrap_or(200), json!({ "description": "Done", "content": content }))
     };
     let error = json!({
-        "description": "The request is wrong, or cannot be answered now",
+        "description": "The request is invalid or could not be completed",
         "content": { "application/json": { "schema": { "$ref": "#/components/schemas/ErrorAnswer" } } }
     });
     let mut operation = json!({
@@ -315,7 +317,7 @@ fn operation(definition: &EndpointDefinition, types: &Types) -> serde_json::Valu
     operation
 }
 
-/// A type in the words of JSON Schema; values may be null.
+/// Returns the nullable JSON Schema for an SQL type.
 fn schema(ty: &SqlType) -> serde_json::Value {
     match ty {
         SqlType::Bool => json!({ "type": ["boolean", "null"] }),

@@ -1,4 +1,4 @@
-//! What requests pass before they are answered: the database has to be there, and not everybody may ask.
+//! Middleware that waits for the database and restricts access to the monitoring routes.
 
 use super::Failure;
 use super::auth::{Guard, is_local};
@@ -9,7 +9,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use std::sync::Arc;
 
-/// Has a request answered when the database can be used, which its handler finds among the request's extensions.
+/// Waits until the database is available, then passes it to the handler as a request extension.
 pub(super) async fn with_database(
     State(access): State<Access>,
     mut request: Request,
@@ -19,13 +19,14 @@ pub(super) async fn with_database(
     Ok(next.run(request).await)
 }
 
-/// Who may see the state of a node.
+/// State of the middleware that authenticates monitoring requests.
 pub(super) struct Observers {
     pub(super) guard: Arc<Guard>,
     pub(super) access: Access,
 }
 
-/// Lets observers through to what this node shows of itself. That is no data, so loopback needs no credentials for it.
+/// Authenticates requests to the monitoring routes. Local requests need no credentials, because these routes expose no
+/// table data.
 pub(super) async fn observers(
     State(observers): State<Arc<Observers>>,
     Extension(client): Extension<Client>,

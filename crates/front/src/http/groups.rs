@@ -1,6 +1,7 @@
-//! What HTTP shows of replica groups: who leads, who lags, whom a commit waits for.
+//! HTTP status and metrics for replica groups: leaders, lag and commit quorums.
 //!
-//! Invariant: every figure is one that a group's driver has told; what it has not measured is null, and has no series.
+//! Invariant: every value is reported by the group's driver. A value that the driver has not measured is null and has
+//! no series.
 
 use super::process::Process;
 use super::{Failure, body, json};
@@ -15,12 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use utoipa::ToSchema;
 
-/// What `/status` says of replica groups.
+/// The replica group fields of `/status`.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Groups {
-    /// All of them.
+    /// All replica groups.
     groups: Vec<GroupStatus>,
-    /// Of the first one, if there is any.
+    /// A summary of the first group, if there is one.
     #[serde(flatten)]
     #[schema(value_type = Primary)]
     first: Option<Primary>,
@@ -32,16 +33,16 @@ impl Groups {
     }
 }
 
-/// A replica group as a primary with replicas.
+/// A replica group described as a primary and its replicas.
 #[derive(Serialize, ToSchema)]
 struct Primary {
-    /// Its leader. Null: it has none now.
+    /// The current leader, or null if there is none.
     #[schema(example = "m1")]
     current_master: Option<String>,
-    /// Whether that is the first of its `members`.
+    /// True if the leader is the first entry of the group's `members`.
     #[schema(required = false)]
     master_is_original: bool,
-    /// Its other members, also those that are down.
+    /// The other members, including those that are down.
     #[schema(required = false)]
     replicas: Vec<String>,
 }
@@ -58,29 +59,29 @@ impl Primary {
     }
 }
 
-/// A replica group.
+/// The status of a replica group.
 #[derive(Serialize, ToSchema)]
 struct GroupStatus {
-    /// The name of its site.
+    /// The group's site name.
     name: String,
-    /// The member at which transactions run. Null: there is none now.
+    /// The member that runs transactions, or null if there is no leader.
     leader: Option<String>,
-    /// Since when.
+    /// The time at which the current leader took over.
     #[schema(format = DateTime)]
     leader_since: Option<String>,
-    /// How often a leader has begun to serve since the driver's node was started.
+    /// The number of times a leader has taken over since the node that drives the group started.
     elections: u64,
-    /// `majority` or `cabinet`.
+    /// The quorum type: `majority` or `cabinet`.
     quorum: String,
-    /// How many members commit.
+    /// The number of members required to commit.
     quorum_size: usize,
-    /// The policy of its elections.
+    /// The election policy.
     election: String,
-    /// The last batch of the log that is committed.
+    /// The index of the last committed log batch.
     committed: u64,
-    /// Why it does not take commits. Null: it does.
+    /// The reason why the group cannot commit, or null if it can.
     problem: Option<String>,
-    /// In the order of the option `members`.
+    /// The members, in the order of the `members` option.
     members: Vec<MemberStatus>,
 }
 
@@ -101,23 +102,23 @@ impl From<GroupInfo> for GroupStatus {
     }
 }
 
-/// A member of a replica group.
+/// The status of a replica group member.
 #[derive(Serialize, ToSchema)]
 struct MemberStatus {
-    /// The name of its site.
+    /// The member's site name.
     name: String,
     /// `leader`, `follower`, `learner`, `rebuilding` or `down`.
     #[schema(example = "follower")]
     role: &'static str,
-    /// Committed batches that its rows do not show yet.
+    /// The number of committed batches that the member has not yet applied.
     lag: u64,
-    /// What a durable write takes there of late, in microseconds. Null: that was not measured.
+    /// The recent latency of a durable write in microseconds, or null if it has not been measured.
     latency_us: Option<u64>,
-    /// For how long it has been answering, in seconds.
+    /// The time for which the member has been responding, in seconds.
     uptime_s: u64,
-    /// How often it has stopped answering.
+    /// The number of times that the member has stopped responding.
     crashes: u32,
-    /// What went wrong there last, if that has not passed.
+    /// The member's most recent error, or null if it has recovered.
     problem: Option<String>,
 }
 
@@ -135,26 +136,26 @@ impl MemberStatus {
     }
 }
 
-/// What is known of a site that is a member of replica groups.
+/// The metrics of a site that belongs to one or more replica groups.
 #[derive(Serialize, ToSchema)]
 pub(super) struct MemberMetrics {
-    /// Its name.
+    /// The site name.
     member: String,
-    /// What it does in each of them.
+    /// The site's status in each group.
     groups: Vec<Membership>,
 }
 
-/// A site in one replica group.
+/// The status of a site in one replica group.
 #[derive(Serialize, ToSchema)]
 struct Membership {
-    /// The group.
+    /// The group name.
     group: String,
     #[serde(flatten)]
     member: MemberStatus,
 }
 
 impl MemberMetrics {
-    /// Of the site of this name, if it is a member.
+    /// Collects the metrics of the site `name`. Returns `None` if it is not in any group.
     pub(super) fn of(name: &str, groups: &[GroupInfo]) -> Option<MemberMetrics> {
         let membership = |group: &GroupInfo| {
             let member = group.members.iter().find(|member| member.name == name)?;
@@ -165,10 +166,10 @@ impl MemberMetrics {
     }
 }
 
-/// The group of this name; without one, the only group.
+/// Returns the group called `name`, or the only group if `name` is `None`.
 ///
 /// # Errors
-/// 404: there is none of this name; 409: there is none at all; 400: there are several.
+/// 404 if the named group does not exist. Without a name, 409 if there are no groups and 400 if there are several.
 pub(super) async fn choose(process: &dyn Process, name: Option<&str>) -> Result<GroupInfo, Failure> {
     let mut groups = process.groups().await;
     let found = match name {
@@ -180,8 +181,8 @@ pub(super) async fn choose(process: &dyn Process, name: Option<&str>) -> Result<
     }
     let names: Vec<&str> = groups.iter().map(|group| group.name.as_str()).collect();
     let hint = match names.is_empty() {
-        true => "CREATE SITE … ENGINE quorum makes one.".to_owned(),
-        false => format!("Name one as \"group\": {}.", names.join(", ")),
+        true => "Use CREATE SITE … ENGINE quorum to create a replica group.".to_owned(),
+        false => format!("Set \"group\" to one of: {}.", names.join(", ")),
     };
     Err(match name {
         Some(name) => {
@@ -189,34 +190,38 @@ pub(super) async fn choose(process: &dyn Process, name: Option<&str>) -> Result<
             Failure::with_status(StatusCode::NOT_FOUND, error.hint(hint))
         }
         None if names.is_empty() => {
-            Error::new(ErrorKind::NotInPrerequisiteState, "there is no replica group").hint(hint).into()
+            Error::new(ErrorKind::NotInPrerequisiteState, "no replica groups exist").hint(hint).into()
         }
-        None => Error::new(ErrorKind::InvalidParameterValue, "there are several replica groups").hint(hint).into(),
+        None => {
+            Error::new(ErrorKind::InvalidParameterValue, "group must be specified when several replica groups exist")
+                .hint(hint)
+                .into()
+        }
     })
 }
 
-/// How the election of a replica group's leader has ended.
+/// The result of a leader election in a replica group.
 #[derive(Serialize, ToSchema)]
 pub(super) struct LeaderElection {
-    /// The group.
+    /// The group name.
     group: String,
-    /// By which policy.
+    /// The election policy that was used.
     #[schema(example = "seer")]
     policy: String,
-    /// Who has led before. Null: nobody.
+    /// The previous leader, or null if there was none.
     before: Option<String>,
-    /// Who leads now.
+    /// The new leader.
     leader: String,
-    /// All members.
+    /// The scores of all members.
     candidates: Vec<MemberScore>,
 }
 
-/// What an election has found of a member.
+/// A member's score in an election.
 #[derive(Serialize, ToSchema)]
 struct MemberScore {
-    /// Its name.
+    /// The member name.
     member: String,
-    /// Its score in words, or why it has none.
+    /// A description of the score, or the reason why the member has none.
     score: String,
 }
 
@@ -227,7 +232,7 @@ impl LeaderElection {
     }
 }
 
-/// What a quorum is wanted for.
+/// The kind of operation for which to select a quorum.
 #[derive(Clone, Copy, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum Operation {
@@ -236,13 +241,13 @@ enum Operation {
     Read,
 }
 
-/// Which quorum is wanted.
+/// A request to select a quorum.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct QuorumRequest {
-    /// `write`, if nothing is said.
+    /// The kind of operation. Defaults to `write`.
     operation: Operation,
-    /// The replica group. It can be left out where there is one.
+    /// The replica group. Optional if there is only one.
     group: Option<String>,
 }
 
@@ -251,27 +256,28 @@ pub(super) struct QuorumRequest {
 pub(super) struct QuorumAnswer {
     /// The replica group.
     group: String,
-    /// As it was asked.
+    /// The operation from the request.
     operation: Operation,
-    /// How many members it takes. Any so many of `candidates` commit a write; a read needs the leader alone.
+    /// The number of members required. A write commits on any `quorum_size` of the `candidates`. A read needs only the
+    /// leader.
     quorum_size: usize,
-    /// For a write, those that are the quickest now; for a read, the leader.
+    /// For a write, the members with the lowest current latency. For a read, the leader.
     quorum: Vec<String>,
-    /// All members that count for commits, the quickest first.
+    /// All voting members, in order of increasing latency.
     candidates: Vec<MemberStatus>,
 }
 
-/// Shows which members of a replica group a write or a read would wait for now. It changes nothing.
+/// Returns the members of a replica group that a write or read would currently wait for. Has no side effects.
 #[utoipa::path(
     post,
     path = "/select-quorum",
     request_body = Option<QuorumRequest>,
     responses(
         (status = 200, description = "The quorum", body = QuorumAnswer),
-        (status = 404, description = "There is no such group", body = super::ErrorAnswer),
-        (status = 409, description = "There is no group at all", body = super::ErrorAnswer),
-        (status = "4XX", description = "The request is wrong", body = super::ErrorAnswer),
-        (status = 503, description = "The group has no quorum now", body = super::ErrorAnswer),
+        (status = 404, description = "The group does not exist", body = super::ErrorAnswer),
+        (status = 409, description = "No replica groups exist", body = super::ErrorAnswer),
+        (status = "4XX", description = "The request is invalid", body = super::ErrorAnswer),
+        (status = 503, description = "The group currently has no quorum", body = super::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
@@ -289,46 +295,52 @@ pub(super) async fn select_quorum(
         Operation::Read => (1, group.leader.iter().cloned().collect()),
     };
     if quorum.len() < quorum_size.max(1) {
-        let detail = group.problem.unwrap_or_else(|| format!("{} of {quorum_size} members are there.", quorum.len()));
+        let detail = group
+            .problem
+            .unwrap_or_else(|| format!("Only {} of {quorum_size} required members are available.", quorum.len()));
         let error = Error::new(ErrorKind::SiteUnavailable, format!("replica group \"{}\" has no quorum", group.name));
-        return Err(error.detail(detail).hint("/status shows what is wrong with its members.").into());
+        return Err(error.detail(detail).hint("See /status for the state of each member.").into());
     }
     let candidates = voters.into_iter().map(MemberStatus::of).collect();
     Ok(Json(QuorumAnswer { group: group.name, operation, quorum_size, quorum, candidates }))
 }
 
-/// A metric: name, description, and what it is of a group or member, if that is known.
+/// A metric's name, help text and value. The value is `None` while it is unknown.
 pub(super) type Metric<T> = (&'static str, &'static str, fn(&T) -> Option<f64>);
 
 const OF_GROUPS: [Metric<GroupInfo>; 4] = [
-    ("atoll_group_up", "1 for a replica group that takes commits", |g| Some(g.problem.is_none().into())),
-    ("atoll_group_spare_members", "Members that count for commits, beyond a quorum", |g| {
+    ("atoll_group_up", "1 if the replica group accepts commits", |g| Some(g.problem.is_none().into())),
+    ("atoll_group_spare_members", "Voting members in excess of the commit quorum", |g| {
         let voters = g.members.iter().filter(|member| member.role.votes()).count();
         is_told(g).then_some(voters as f64 - g.commit_quorum as f64)
     }),
-    ("atoll_group_elections_total", "Leaders that have begun to serve", |g| is_told(g).then_some(g.elections as f64)),
-    ("atoll_group_batches_total", "Batches of the log that are committed", |g| {
-        is_told(g).then_some(g.committed as f64)
+    ("atoll_group_elections_total", "Number of times that a leader has taken over", |g| {
+        is_told(g).then_some(g.elections as f64)
     }),
+    ("atoll_group_batches_total", "Committed log batches", |g| is_told(g).then_some(g.committed as f64)),
 ];
 
 const OF_MEMBERS: [Metric<MemberInfo>; 6] = [
-    ("atoll_member_up", "1 for a member that answers and can be used", |m| {
+    ("atoll_member_up", "1 if the member responds and is usable", |m| {
         Some((m.role != Role::Down && !m.is_stuck()).into())
     }),
-    ("atoll_member_stuck", "1 for a member that stores the log but fails to apply it", |m| Some(m.is_stuck().into())),
-    ("atoll_member_leads", "1 for the member at which transactions run", |m| Some((m.role == Role::Leader).into())),
-    ("atoll_member_lag_batches", "Committed batches that a member's rows do not show yet", |m| Some(m.lag as f64)),
-    ("atoll_member_latency_seconds", "Time of a durable write at a member", |m| Some(m.latency?.as_secs_f64())),
-    ("atoll_member_crashes_total", "How often a member has stopped answering", |m| Some(m.crashes.into())),
+    ("atoll_member_stuck", "1 if the member stores the log but fails to apply it", |m| Some(m.is_stuck().into())),
+    ("atoll_member_leads", "1 if the member is the leader of its group", |m| Some((m.role == Role::Leader).into())),
+    ("atoll_member_lag_batches", "Committed batches that the member has not yet applied", |m| Some(m.lag as f64)),
+    ("atoll_member_latency_seconds", "Latency of a durable write at the member", |m| Some(m.latency?.as_secs_f64())),
+    ("atoll_member_crashes_total", "Number of times that the member has stopped responding", |m| {
+        Some(m.crashes.into())
+    }),
 ];
 
-/// Whether a driver has told its figures. If not, they have no series: members would seem down, and counters to begin anew.
+/// Returns true if the group's driver has reported its state. Otherwise the series are omitted, because members would
+/// appear to be down and counters would appear to reset.
 fn is_told(group: &GroupInfo) -> bool {
     group.epoch != 0
 }
 
-/// Figures of groups and members in Prometheus' text format. They are written as they are known now, so that what is gone leaves no series behind.
+/// Appends the group and member series in the Prometheus text format. They are rebuilt for each scrape, so a removed
+/// group or member leaves none behind.
 pub(super) fn write_metrics(groups: &[GroupInfo], out: &mut String) {
     let mut members = vec![];
     for group in groups.iter().filter(|group| is_told(group)) {

@@ -1,7 +1,7 @@
-//! Values to and from JSON.
+//! Converts values to and from JSON.
 //!
-//! Invariant: numbers are exact: integers and numeric are written with all their digits as JSON numbers; what JSON has no
-//! number for (NaN, infinities) is text. Dates and times are ISO 8601, bytea is hex, json is embedded as it is.
+//! Invariant: numbers are exact. Integers and `numeric` values are written as JSON numbers with all their digits, and
+//! NaN and infinities as strings. Dates and times use ISO 8601, `bytea` uses hex, and `json` is embedded unchanged.
 
 use crate::cells::{Cell, item_type};
 use crate::encode::write_text;
@@ -9,7 +9,7 @@ use atoll_model::text;
 use atoll_model::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
 use serde_json::value::RawValue;
 
-/// Writes a value as JSON, for a session in this time zone.
+/// Writes a value as JSON, formatting timestamps in `zone`.
 pub(super) fn write(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>) {
     match cell {
         Cell::Null => out.extend_from_slice(b"null"),
@@ -29,7 +29,7 @@ pub(super) fn write(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>
             }
             let whole_hours = matches!(plain.iter().rev().nth(2), Some(b'+' | b'-'));
             if whole_hours && matches!(ty, SqlType::TimestampTz(_)) {
-                // `+00` is ISO 8601, but not what most parsers take.
+                // `+00` is valid ISO 8601, but most parsers require `+00:00`.
                 plain.extend_from_slice(b":00");
             }
             out.push(b'"');
@@ -50,43 +50,43 @@ pub(super) fn write(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>
     }
 }
 
-/// A moment, given in microseconds since 1970, in ISO 8601.
+/// Formats microseconds since the Unix epoch as an ISO 8601 timestamp.
 pub(super) fn moment(micros: i64) -> String {
     let mut quoted = Vec::new();
     write(&SqlType::TimestampTz(None), Cell::Timestamp(micros), &Zone::UTC, &mut quoted);
     String::from_utf8_lossy(&quoted).trim_matches('"').to_owned()
 }
 
-/// The text form as a JSON string.
+/// Writes the text format of a value as a JSON string.
 fn quoted(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>) {
     let mut plain = Vec::new();
     write_text(ty, cell, zone, &mut plain);
     write_string(&String::from_utf8_lossy(&plain), out);
 }
 
-/// A JSON string.
+/// Writes `text` as a JSON string.
 pub(super) fn write_string(text: &str, out: &mut Vec<u8>) {
     // Writing a string to a Vec cannot fail.
     let _ = serde_json::to_writer(out, text);
 }
 
-/// A parameter as a request gives it.
+/// A parameter value from a request, before conversion to its SQL type.
 pub(super) enum Given {
-    /// In JSON; text stands for a value of any type, in PostgreSQL's form.
+    /// A JSON value. A string is parsed as PostgreSQL text input, whatever the target type.
     Text(Box<RawValue>),
-    /// In JSON; for `json` and `jsonb` it is the value itself, so that text is text.
+    /// A JSON value. For `json` and `jsonb` it is used as is, so a string remains a JSON string.
     Document(Box<RawValue>),
-    /// In a URL: one text, or several, which make an array.
+    /// One or more values from the URL. Several values form an array.
     Texts(Vec<String>),
-    /// Not at all.
+    /// The parameter was omitted, and is NULL.
     Nothing,
 }
 
 impl Given {
-    /// The value of the type that the statement needs, in a session of this time zone.
+    /// Converts the value to the type `ty`, interpreting timestamps in `zone`.
     ///
     /// # Errors
-    /// 22P02 and what the type's text form gives.
+    /// 22P02, or another parse error of the type.
     pub(super) fn value(&self, ty: &SqlType, zone: &Zone) -> Result<Value> {
         match self {
             Given::Text(json) => parameter(ty, json, zone),
@@ -96,7 +96,7 @@ impl Given {
             Given::Document(json) => parameter(ty, json, zone),
             Given::Nothing => Ok(Value::Null),
             Given::Texts(texts) => match (ty, texts.as_slice()) {
-                // Several texts make an array, and so does one that is no array itself.
+                // A single value that is not an array literal becomes a one-element array.
                 (SqlType::Array(item), [one]) if !one.starts_with('{') => {
                     Ok(Value::Array(vec![text::parse_parameter(item, one, zone)?]))
                 }
@@ -106,16 +106,16 @@ impl Given {
                 )),
                 _ => Err(Error::new(
                     ErrorKind::InvalidText,
-                    format!("a parameter of type {ty} was given {} times", texts.len()),
+                    format!("parameter of type {ty} accepts one value, but {} were given", texts.len()),
                 )),
             },
         }
     }
 }
 
-/// A value of that type from its JSON, of which no digit is lost.
+/// Converts JSON to a value of type `ty` without losing precision.
 fn parameter(ty: &SqlType, json: &RawValue, zone: &Zone) -> Result<Value> {
-    let unreadable = |e: serde_json::Error| Error::new(ErrorKind::InvalidText, format!("unreadable JSON: {e}"));
+    let unreadable = |e: serde_json::Error| Error::new(ErrorKind::InvalidText, format!("invalid JSON: {e}"));
     let written = json.get();
     match (ty, written.as_bytes().first()) {
         (_, Some(b'n')) => Ok(Value::Null),
@@ -132,10 +132,7 @@ fn parameter(ty: &SqlType, json: &RawValue, zone: &Zone) -> Result<Value> {
         (SqlType::Json | SqlType::Jsonb, _) => text::parse(ty, written),
         (_, Some(open @ (b'[' | b'{'))) => Err(Error::new(
             ErrorKind::InvalidText,
-            format!(
-                "a parameter of type {ty} cannot be given as a JSON {}",
-                if *open == b'[' { "array" } else { "object" }
-            ),
+            format!("parameter of type {ty} cannot be a JSON {}", if *open == b'[' { "array" } else { "object" }),
         )),
         _ => text::parse_parameter(ty, written, &Zone::UTC),
     }
@@ -173,7 +170,7 @@ mod tests {
 
     #[test]
     fn parameters_are_read_by_type() {
-        let raw = |json: &str| RawValue::from_string(json.to_owned()).expect("it is JSON");
+        let raw = |json: &str| RawValue::from_string(json.to_owned()).expect("valid JSON");
         let read = |ty: &SqlType, json: &str| Given::Text(raw(json)).value(ty, &Zone::UTC).ok();
         let array = SqlType::Array(Box::new(SqlType::Int4));
         let text = |text: &str| Some(Value::Text(text.into()));
@@ -189,7 +186,7 @@ mod tests {
         let digits = Some(Value::Numeric(12_345_678_901_234_567_890, 20));
         assert_eq!(read(&exact, "0.12345678901234567890"), digits, "no digit is lost");
 
-        // Of a document, text is text.
+        // In a document, a string stays a JSON string for `jsonb`.
         let field = |ty: &SqlType, json: &str| Given::Document(raw(json)).value(ty, &Zone::UTC).ok();
         assert_eq!(field(&SqlType::Jsonb, "\"x\""), text("\"x\""));
         assert_eq!(field(&SqlType::Text, "\"x\""), text("x"));

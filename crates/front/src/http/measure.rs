@@ -1,6 +1,7 @@
-//! Counts requests, under the templates of their paths.
+//! Middleware that records request metrics by route template.
 //!
-//! Invariant: a route is one of Atoll's own paths or that of an endpoint, so there are as many series as there are of those, whatever is asked for.
+//! Invariant: the route label is a built-in path, an endpoint's path or `other`, so clients cannot create arbitrary
+//! series.
 
 use crate::metrics;
 use axum::extract::{MatchedPath, Request};
@@ -9,7 +10,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use std::time::Instant;
 
-/// The path of the endpoint that has answered, in braces what differs.
+/// The path template of the route that handled a request, with variable segments in braces.
 #[derive(Clone)]
 pub(super) struct Route(pub(super) String);
 
@@ -24,7 +25,7 @@ pub(super) async fn measured(request: Request, next: Next) -> Response {
     response
 }
 
-/// Clients may make methods up.
+/// Returns the metric label for `method`. Unknown methods map to `other`, because clients can send arbitrary ones.
 fn name(method: &Method) -> &'static str {
     const KNOWN: [(Method, &str); 7] = [
         (Method::GET, "GET"),

@@ -1,7 +1,7 @@
-//! HTTP: queries, status, metrics and their description, on one port.
+//! The HTTP server. Serves queries, status, metrics and the OpenAPI document on one port.
 //!
-//! Invariant: every answer but `/metrics`, blobs and the console is JSON; a request is bounded in the size of its head and body, in its time, and in
-//! the size of its answer; connections are bounded in number.
+//! Invariant: every response is JSON, except for `/metrics`, blobs and the console. The header size, body size,
+//! duration and response size of a request are bounded, as is the number of connections.
 
 mod actions;
 mod auth;
@@ -68,39 +68,39 @@ use trace::Tracer;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
 
-/// Requests are numbered from here on and connections below, so that each can be seen and cancelled.
+/// First process ID for HTTP requests. SQL connections use lower IDs, so both can be listed and cancelled by ID.
 pub(crate) const FIRST_PROCESS_ID: i32 = 1 << 30;
 
-/// Time for a TLS handshake, or for the head of a request.
+/// Timeout for a TLS handshake, and for reading the request headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Largest head of a request.
+/// Maximum size of the request line and headers, in bytes.
 const MAX_HEAD: usize = 32 << 10;
 
-/// A statement or request that failed.
+/// The error response for a failed statement or request.
 #[derive(Serialize, ToSchema)]
 struct ErrorAnswer {
-    /// Always false here.
+    /// Always false.
     success: bool,
-    /// What happened.
+    /// The primary error message.
     message: String,
-    /// PostgreSQL's code of the error.
+    /// The PostgreSQL SQLSTATE code.
     #[schema(example = "42P01")]
     sqlstate: &'static str,
-    /// Atoll's stable name of the error.
+    /// Atoll's stable name for the error.
     #[schema(example = "undefined_table")]
     code: &'static str,
-    /// More about it.
+    /// Further details about the error.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
-    /// What to do.
+    /// A suggestion for resolving the error.
     #[serde(skip_serializing_if = "Option::is_none")]
     hint: Option<String>,
-    /// Where in the statement, in characters from 1.
+    /// The 1-based character position of the error in the statement.
     #[serde(skip_serializing_if = "Option::is_none")]
     position: Option<u32>,
 }
 
-/// An error on its way to the client.
+/// An error and the HTTP status to send it with.
 struct Failure {
     status: StatusCode,
     error: Error,
@@ -118,7 +118,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// The HTTP status that fits an error best.
+/// Maps an error kind to the closest HTTP status.
 fn status_of(kind: ErrorKind) -> StatusCode {
     match (kind, &kind.sqlstate()[..2]) {
         (ErrorKind::InsufficientPrivilege, _) => StatusCode::FORBIDDEN,
@@ -167,10 +167,10 @@ impl FromRef<Observed> for Arc<dyn Process> {
     }
 }
 
-/// The state of a process, and of its cluster.
+/// The status of a server and its cluster.
 #[derive(Serialize, ToSchema)]
 struct StatusAnswer {
-    /// Version, nodes, sites, tables …
+    /// The version, nodes, sites, tables and other status fields.
     #[serde(flatten)]
     #[schema(value_type = Object)]
     process: serde_json::Value,
@@ -178,29 +178,29 @@ struct StatusAnswer {
     groups: Groups,
 }
 
-/// Shows the cluster as this node sees it.
-#[utoipa::path(get, path = "/status", responses((status = 200, description = "The cluster's state", body = StatusAnswer)))]
+/// Returns this node's view of the cluster.
+#[utoipa::path(get, path = "/status", responses((status = 200, description = "The cluster status", body = StatusAnswer)))]
 async fn status(State(process): State<Arc<dyn Process>>) -> Json<StatusAnswer> {
     Json(StatusAnswer { process: process.status().await, groups: Groups::new(process.groups().await) })
 }
 
-/// Says that the process lives.
+/// Reports that the process is alive.
 #[utoipa::path(get, path = "/health", responses((status = 200, description = "Alive", body = Object)))]
 async fn health() -> Json<serde_json::Value> {
     Json(serde_json::json!({ "status": "ok" }))
 }
 
-/// Says whether SQL is answered now.
+/// Reports whether the server can currently run SQL statements.
 #[utoipa::path(get, path = "/ready", responses(
-    (status = 200, description = "It is", body = Object),
-    (status = 503, description = "It is not, and why", body = ErrorAnswer)
+    (status = 200, description = "The server is ready", body = Object),
+    (status = 503, description = "The server is not ready; the body gives the reason", body = ErrorAnswer)
 ))]
 async fn ready(State(access): State<Access>) -> Result<Json<serde_json::Value>, Failure> {
     access.check()?;
     Ok(Json(serde_json::json!({ "status": "ok" })))
 }
 
-/// Shows counters in Prometheus' text format.
+/// Returns metrics in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", responses((status = 200, description = "Counters", body = String, content_type = "text/plain")))]
 async fn metrics_text(State(observed): State<Observed>) -> impl IntoResponse {
     let mut text = observed.metrics.as_ref().map(PrometheusHandle::render).unwrap_or_default();
@@ -215,7 +215,7 @@ async fn metrics_text(State(observed): State<Observed>) -> impl IntoResponse {
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "Atoll", description = "One database out of many sites."),
+    info(title = "Atoll", description = "HTTP API of Atoll, a distributed SQL database."),
     paths(
         query::query,
         blobs::add,
@@ -261,14 +261,14 @@ impl Modify for Authentication {
 }
 
 async fn not_found(uri: Uri) -> Failure {
-    let error = Error::new(ErrorKind::UndefinedObject, format!("there is no {}", uri.path()))
-        .hint("/openapi.json describes what there is.");
+    let error = Error::new(ErrorKind::UndefinedObject, format!("path \"{}\" does not exist", uri.path()))
+        .hint("See /openapi.json for the available paths.");
     Failure::with_status(StatusCode::NOT_FOUND, error)
 }
 
 async fn not_allowed(method: Method, uri: Uri) -> Failure {
-    let error = Error::unsupported(format!("{} does not take {method}", uri.path()))
-        .hint("/openapi.json describes what each path takes.");
+    let error = Error::unsupported(format!("path \"{}\" does not support method {method}", uri.path()))
+        .hint("See /openapi.json for the methods that each path supports.");
     Failure::with_status(StatusCode::METHOD_NOT_ALLOWED, error)
 }
 
@@ -326,16 +326,16 @@ fn router(
         .layer(from_fn(measure::measured))
 }
 
-/// The entrance for HTTP: what all its connections share.
+/// State shared by all HTTP connections.
 pub(crate) struct Server {
     router: Router,
     tls: Option<Arc<rustls::ServerConfig>>,
     grace: Duration,
-    /// One permit for each connection.
+    /// Limits the number of open connections. Each holds one permit.
     places: Arc<Semaphore>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
-    /// What still runs is given up.
+    /// Aborts the remaining connections when the shutdown grace period expires.
     abort: CancellationToken,
 }
 
@@ -359,10 +359,10 @@ impl Server {
         }
     }
 
-    /// Has a connection served, if there may be one more.
+    /// Spawns the task that serves a connection.
     ///
     /// # Errors
-    /// `TooManyConnections`
+    /// `TooManyConnections` if the connection limit has been reached.
     fn admit(&self, serving: impl Future<Output = ()> + Send + 'static) -> Result<(), Error> {
         let permit = self.places.clone().try_acquire_owned().map_err(|_| {
             metrics::counter!("atoll_connections_refused_total", "reason" => "too_many_http").increment(1);
@@ -395,7 +395,7 @@ impl Server {
         }
     }
 
-    /// Answers requests on a stream.
+    /// Serves HTTP requests on `stream` until the connection closes.
     async fn requests<S>(&self, stream: S, client: Client)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -420,7 +420,7 @@ impl Server {
             ended = connection.as_mut() => ended,
         };
         if let Err(error) = ended {
-            tracing::debug!(?client, %error, "an HTTP connection broke");
+            tracing::debug!(?client, %error, "HTTP connection failed");
         }
     }
 }
@@ -429,13 +429,13 @@ impl Server {
 pub(crate) async fn serve(entrance: Entrance, server: Arc<Server>) {
     let client = |socket, address| {
         let shared = server.clone();
-        // One too many is closed at once.
+        // A connection over the limit is closed immediately.
         let _ = server.admit(async move { shared.connection(socket, address).await });
     };
     entrance.admit(client).await;
     server.tasks.close();
     if tokio::time::timeout(server.grace, server.tasks.wait()).await.is_err() {
-        tracing::warn!("HTTP requests that were still running at shutdown are given up");
+        tracing::warn!("aborting HTTP requests that are still running after the shutdown grace period");
         server.abort.cancel();
         server.tasks.wait().await;
     }

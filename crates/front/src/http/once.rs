@@ -1,6 +1,7 @@
-//! `Idempotency-Key`: a request that is sent again, because its answer was lost, changes nothing and gets the first answer.
+//! `Idempotency-Key` support: a retried request has no further effect and receives the original response.
 //!
-//! Invariant: the answer is committed with what the request has changed, and is given again to the same user, endpoint and request alone.
+//! Invariant: the response is committed in the same transaction as the request's writes. It is replayed only for the
+//! same user, endpoint and request content.
 
 use super::query::{AnswerColumn, QueryAnswer, Step};
 use atoll_model::{Error, ErrorKind, Result};
@@ -11,27 +12,27 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 
-/// The header by which a request asks for that.
+/// The request header that holds the idempotency key.
 pub(super) const HEADER: &str = "idempotency-key";
 
-/// The header of an answer to a request that has come before.
+/// The response header that marks a replayed response.
 pub(super) const REPLAYED: &str = "idempotency-replayed";
 
 /// The name under which keys of `POST /query` are stored. No endpoint can have it.
 pub(super) const QUERY: &str = "POST /query";
 
-/// Longest key, in bytes.
+/// Maximum length of a key, in bytes.
 const MAX_KEY: usize = 255;
 
-/// The header's value.
+/// Validates the header value and returns the key.
 ///
 /// # Errors
-/// 22023 for what is no key.
+/// 22023 for an invalid key.
 pub(super) fn key(value: &HeaderValue) -> Result<&str> {
     value.to_str().ok().filter(|key| (1..=MAX_KEY).contains(&key.len())).ok_or_else(|| {
         Error::new(
             ErrorKind::InvalidParameterValue,
-            format!("an Idempotency-Key has 1 to {MAX_KEY} characters of ASCII"),
+            format!("Idempotency-Key must consist of 1 to {MAX_KEY} ASCII characters"),
         )
     })
 }
@@ -62,18 +63,19 @@ struct Kept<'a> {
     timestamp: Option<u64>,
 }
 
-/// A request that is to count once.
+/// A request with an idempotency key.
 pub(super) struct Once {
     key: RequestKey,
-    /// What tells it from other requests.
+    /// Digest of the request content, used to detect reuse of the key for a different request.
     request: String,
 }
 
 impl Once {
-    /// `key`: the header's value; `request`: what tells the request from others.
+    /// Creates an idempotent request from the header value `key`. The parts in `request` are hashed to identify its
+    /// content.
     ///
     /// # Errors
-    /// 22023 for what is no key.
+    /// 22023 for an invalid key.
     pub(super) fn of(key: &HeaderValue, endpoint: String, user: &str, request: &[&str]) -> Result<Once> {
         let key = self::key(key)?;
         let mut digest = Context::new(&SHA256);
@@ -86,7 +88,7 @@ impl Once {
         Ok(Once { key, request })
     }
 
-    /// Whether the response has to be stored. SQL sent to `/query` that only reads simply runs again.
+    /// Returns true if the response must be stored. Read-only SQL sent to `/query` is executed again instead.
     ///
     /// # Errors
     /// 0A000 for SQL whose writes cannot commit atomically with the response.
@@ -97,10 +99,10 @@ impl Once {
         }
     }
 
-    /// The answer that was given before.
+    /// Returns the stored response for this key, if there is one.
     ///
     /// # Errors
-    /// 22023: to another request.
+    /// 22023 if the key was used for a different request.
     pub(super) async fn before(&self, session: &mut dyn Session) -> Result<Option<QueryAnswer>> {
         let kept = session.find_answer(&self.key).await?;
         // The lookup's site does not belong in `executed_on`.
@@ -109,13 +111,13 @@ impl Once {
         if kept.request != self.request {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
-                "this Idempotency-Key was used for another request",
+                "Idempotency-Key was already used for a different request",
             )
-            .hint("Each request has a key of its own, which it keeps when it is sent again."));
+            .hint("Use a new key for each request, and reuse it only for retries."));
         }
         let Kept { columns, data, message, rows_affected, truncated, timestamp } =
             serde_json::from_str(&kept.answer)
-                .map_err(|e| Error::internal(format!("a kept answer is damaged: {e}")))?;
+                .map_err(|e| Error::internal(format!("stored response is corrupt: {e}")))?;
         let mut answer = QueryAnswer::given_before(columns.into_owned(), data.into_owned());
         answer.message = message;
         answer.rows_affected = rows_affected;
@@ -124,10 +126,10 @@ impl Once {
         Ok(Some(answer))
     }
 
-    /// Keeps an answer.
+    /// Stores the response in the session's current transaction.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Any error from the write.
     pub(super) async fn keep(&self, session: &mut dyn Session, answer: &QueryAnswer) -> Result<()> {
         let kept = Kept {
             columns: Cow::Borrowed(&answer.columns),
@@ -138,7 +140,7 @@ impl Once {
             timestamp: answer.timestamp,
         };
         let answer =
-            serde_json::to_string(&kept).map_err(|e| Error::internal(format!("an answer cannot be kept: {e}")))?;
+            serde_json::to_string(&kept).map_err(|e| Error::internal(format!("could not serialize response: {e}")))?;
         session.write_answer(&self.key, KeptAnswer { request: self.request.clone(), answer }).await
     }
 }

@@ -1,4 +1,4 @@
-//! The process around the entrances, as HTTP shows it and asks it: a database by itself, or a node of a cluster.
+//! The interface through which HTTP handlers access the server process, which is a standalone server or a cluster node.
 
 use super::TableMetrics;
 use atoll_macros::dyn_async;
@@ -9,121 +9,128 @@ use serde::Serialize;
 use std::time::Duration;
 use utoipa::ToSchema;
 
-/// What a process is and does besides its database. What is here already is for one without a cluster, replica groups or a clock.
+/// Process-level status and operations, outside the database. The default methods suit a process without a cluster,
+/// replica groups or a timestamp source.
 #[dyn_async]
 pub trait Process: Send + Sync {
-    /// What `/status` shows: nodes, sites, tables …
+    /// Returns the contents of `/status`: nodes, sites, tables and so on.
     async fn status(&self) -> serde_json::Value;
 
-    /// The nodes of the cluster, as this one knows them.
+    /// Returns this node's view of the nodes in the cluster.
     fn nodes(&self) -> Vec<NodeMetrics> {
         vec![]
     }
 
-    /// The estimated sizes of the tables, without waiting for any site.
+    /// Returns the estimated table sizes, without waiting for any site.
     fn tables(&self) -> Vec<TableMetrics> {
         vec![]
     }
 
-    /// Has it found out now which node should coordinate the cluster. If that is another one, the coordinator begins to hand over. `policy` is `raft`,
-    /// `bully` or `seer`; without one, it is the node's own.
+    /// Starts an election for the cluster coordinator. If another node wins, the current coordinator starts a handover.
+    /// `policy` is `raft`, `bully` or `seer`, and defaults to the node's configured policy.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`: there is no cluster; `InvalidParameterValue`: there is no such policy; `SiteUnavailable`, `CoordinatorChanged`.
+    /// `NotInPrerequisiteState` outside a cluster, `InvalidParameterValue` for an unknown policy, `SiteUnavailable` or
+    /// `CoordinatorChanged`.
     async fn elect(&self, policy: Option<&str>) -> Result<Election> {
         let _ = policy;
-        Err(alone("has no coordinator to elect"))
+        Err(alone("elect a coordinator"))
     }
 
-    /// The replica groups, without a long wait. One without a driver that answers has that problem, and the epoch 0.
+    /// Returns the replica groups after at most a short wait. A group whose driver does not respond reports that as its
+    /// problem, and has epoch 0.
     async fn groups(&self) -> Vec<GroupInfo> {
         vec![]
     }
 
-    /// As [`Cluster::elect`](atoll_ports::cluster::Cluster::elect).
+    /// Elects the leader of a replica group. See [`Cluster::elect`](atoll_ports::cluster::Cluster::elect).
     ///
     /// # Errors
-    /// As there.
+    /// The errors of `Cluster::elect`.
     async fn elect_leader(&self, group: &str, _policy: Option<&str>) -> Result<GroupElection> {
         Err(Error::new(ErrorKind::UndefinedObject, format!("replica group \"{group}\" does not exist")))
     }
 
-    /// Draws so many timestamps, in ascending order: unique in the database, and greater than all that were received anywhere before the call.
+    /// Allocates `count` timestamps in ascending order. They are unique in the database and greater than any timestamp
+    /// received before this call.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`: there is no clock; `SiteUnavailable`: too few of a cluster's timestamp servers answer.
+    /// `NotInPrerequisiteState` if there is no timestamp source, or `SiteUnavailable` if too few timestamp servers
+    /// respond.
     async fn timestamps(&self, count: u16) -> Result<Vec<Timestamp>> {
         let _ = count;
-        Err(alone("gives no timestamps"))
+        Err(alone("allocate timestamps"))
     }
 
-    /// One of those for a write, which does without if there is none to be had.
+    /// Allocates one timestamp for a write. Returns `None` on failure, and the write proceeds without one.
     async fn timestamp(&self) -> Option<Timestamp> {
         self.timestamps(1).await.ok()?.pop()
     }
 }
 
 fn alone(so: &str) -> Error {
-    Error::new(ErrorKind::NotInPrerequisiteState, format!("this process is a database by itself, and {so}"))
-        .hint("A process that is started with --node-id is a node of a cluster.")
+    Error::new(ErrorKind::NotInPrerequisiteState, format!("cannot {so} on a standalone server"))
+        .hint("Start the server with --node-id to run it as a cluster node.")
 }
 
-/// How an election has ended.
+/// The result of a coordinator election.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, ToSchema)]
 pub struct Election {
-    /// By which policy.
+    /// The election policy that was used.
     #[schema(example = "seer")]
     pub policy: String,
-    /// The node that is to coordinate. Null: none can.
+    /// The node nominated as coordinator, or null if no node is eligible.
     pub nominee: Option<u16>,
-    /// The outcome in words.
+    /// A description of the outcome.
     #[schema(example = "2 is nominated")]
     pub outcome: String,
-    /// All nodes that could have been nominated.
+    /// All nodes that were considered.
     pub candidates: Vec<Candidate>,
 }
 
-/// What an election has found of a node.
+/// A node's score in an election.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, ToSchema)]
 pub struct Candidate {
-    /// Its number.
+    /// The node number.
     pub node: u16,
-    /// Its score in words, or why it has none.
+    /// A description of the score, or the reason why the node has none.
     #[schema(example = "commits after 1.2ms, crashes add 0ns")]
     pub score: String,
 }
 
-/// What is known of a node of the cluster.
+/// The state and metrics of a cluster node.
 #[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]
 pub struct NodeMetrics {
-    /// Its number.
+    /// The node number.
     pub node: u16,
-    /// Where other nodes reach it.
+    /// The address at which other nodes connect to this node.
     #[schema(example = "127.0.0.1:7002")]
     pub address: String,
-    /// What the failure detector says: `alive`, `suspect`, `down`, `left`; `unknown`, if it was never heard of.
+    /// The failure detector's state for the node: `alive`, `suspect`, `down`, `left`, or `unknown` if it has never been
+    /// seen.
     #[schema(example = "alive")]
     pub state: &'static str,
-    /// Whether it runs the cluster's transactions.
+    /// True if the node coordinates the cluster's transactions.
     pub coordinates: bool,
-    /// Whether it leads the replicated catalog.
+    /// True if the node is the leader of the catalog log.
     pub leads: bool,
-    /// Entries of the catalog's log that it has yet to get. Unknown of nodes that are not reached.
+    /// The number of catalog log entries that the node has not yet received. Null if it is unreachable.
     pub lag: Option<u64>,
-    /// How long a question to it and the answer take, in microseconds. Unknown of the node that is asked.
+    /// The round-trip time to the node, in microseconds. Null for the node that serves this request.
     pub round_trip_us: Option<u64>,
-    /// For how long it has been up, in seconds.
+    /// The node's uptime, in seconds.
     pub uptime_s: u64,
-    /// How many of its runs ended without leaving the cluster.
+    /// The number of times that the node stopped without a clean shutdown.
     pub crashes: u32,
-    /// The part of its processors that it uses, from 0 to 1.
+    /// The node's CPU utilization, from 0 to 1.
     pub load: f64,
-    /// How long it takes to write a change durably, in microseconds.
+    /// The latency of a durable write, in microseconds.
     pub apply_us: u64,
 }
 
 impl NodeMetrics {
-    /// Of a node that uses so many thousandths of its processors, and takes so long to write a change durably.
+    /// Creates the metrics of a node. `load` is its CPU utilization in thousandths, and `apply` is the latency of a
+    /// durable write.
     pub fn new(info: NodeInfo, load: u16, apply: Duration) -> NodeMetrics {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         NodeMetrics {

@@ -1,7 +1,7 @@
-//! `POST /query`: SQL in, JSON out.
+//! `POST /query`: runs SQL and returns the result as JSON.
 //!
-//! Invariant: a request is one implicit transaction: it has committed when `success` is true. A request whose client goes away
-//! or whose time is up is cancelled, and its session is dropped only when the engine has let go of it.
+//! Invariant: a request is one implicit transaction, which has committed if `success` is true. A request is cancelled
+//! when its client disconnects or it times out. Its session is dropped only after the engine has finished with it.
 
 use super::FIRST_PROCESS_ID;
 use super::auth::Guard;
@@ -29,10 +29,10 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 use utoipa::ToSchema;
 
-/// Time for a cancelled statement to end.
+/// Time to wait for a cancelled statement to stop.
 const CANCEL_TIME: Duration = Duration::from_secs(10);
 
-/// What the handlers of queries share.
+/// Runs SQL for the HTTP handlers, and holds the state that they share.
 pub(super) struct Queries {
     pub(super) guard: Arc<Guard>,
     pub(super) limits: Limits,
@@ -48,50 +48,52 @@ pub(super) struct QueryRequest {
     /// The SQL text; several statements, separated by `;`, run as one transaction.
     #[schema(example = "SELECT uid, name FROM users WHERE region = $1")]
     query: String,
-    /// Values of `$1`, `$2` …; with one statement only. Text is taken for every type, in PostgreSQL's form.
+    /// The values of `$1`, `$2` and so on. Allowed only with a single statement. A string in PostgreSQL's text format
+    /// is accepted for any type.
     #[serde(default)]
     #[schema(value_type = Vec<Object>)]
     params: Vec<Box<RawValue>>,
 }
 
-/// The answer to a statement that ran.
+/// The result of a successful statement.
 #[derive(Serialize, ToSchema)]
 pub(super) struct QueryAnswer {
-    /// Always true here.
+    /// Always true.
     success: bool,
     /// The command tag: `SELECT 3`, `UPDATE 1` …
     pub(super) message: String,
-    /// The rows, each an object with the columns' names.
+    /// The rows, as objects keyed by column name.
     #[schema(value_type = Vec<Object>)]
     pub(super) data: Box<RawValue>,
-    /// Names and types of the columns, in order. A name that comes again has `_2`, `_3` … appended.
+    /// The column names and types, in order. Duplicate names get the suffix `_2`, `_3` and so on.
     pub(super) columns: Vec<AnswerColumn>,
     /// Rows returned, inserted, updated or deleted.
     pub(super) rows_affected: u64,
-    /// The sites that were read or written, if any. For a replica group it is the leader, or the group itself where a follower may have answered.
+    /// The sites that were read or written, if any. A replica group is listed as its leader, or under its own name if a
+    /// follower may have served the read.
     #[serde(skip_serializing_if = "Option::is_none")]
     executed_on: Option<Vec<String>>,
-    /// Of a request that has written: one as `/timestamp` gives them, if there is one to be had.
+    /// For a write, a timestamp from the same source as `/timestamp`. Omitted if none was available.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) timestamp: Option<u64>,
-    /// Of a request that has written to a leaderless table.
+    /// The acknowledgment counts. Present only after a write to a leaderless table.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) achieved: Option<Achieved>,
-    /// Whether rows beyond the limit were left out of `data`.
+    /// True if `data` omits rows because of the row limit.
     pub(super) truncated: bool,
     /// Notices and warnings.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notices: Vec<String>,
-    /// It was given to the same request before.
+    /// True if this is the stored response of an earlier identical request.
     #[serde(skip)]
     pub(super) is_repeated: bool,
-    /// What all statements of the request have used.
+    /// The sites used by all statements of the request.
     #[serde(skip)]
     trace: Trace,
 }
 
 impl QueryAnswer {
-    /// One that was kept for a request that comes again.
+    /// Creates the response for a retried request from its stored columns and rows.
     pub(super) fn given_before(columns: Vec<AnswerColumn>, data: Box<RawValue>) -> Self {
         QueryAnswer {
             success: true,
@@ -109,21 +111,21 @@ impl QueryAnswer {
         }
     }
 
-    /// Whether it is all that an endpoint returns.
+    /// Checks that the result has the number of rows that `returns` requires.
     ///
     /// # Errors
-    /// P0002 without a row where there has to be one, 21000 for several, 54000 for more rows than an answer has.
+    /// P0002 for no rows and 21000 for several if exactly one is required. 54000 if the result was truncated.
     fn check(&self, returns: Returns) -> Result<()> {
         match self.rows_affected {
-            0 if returns != Returns::Rows => return Err(Error::new(ErrorKind::NoRow, "there is no such row")),
+            0 if returns != Returns::Rows => return Err(Error::new(ErrorKind::NoRow, "no matching row was found")),
             2.. if returns != Returns::Rows => {
-                return Err(Error::new(ErrorKind::Cardinality, "more than one row, where the endpoint returns one"));
+                return Err(Error::new(ErrorKind::Cardinality, "query returned more than one row"));
             }
             _ => {}
         }
         if self.truncated {
-            return Err(Error::new(ErrorKind::ProgramLimit, "there are more rows than an answer can have")
-                .hint("Give the endpoint's query a LIMIT, and a parameter for where to go on."));
+            return Err(Error::new(ErrorKind::ProgramLimit, "query result exceeds the row limit for HTTP responses")
+                .hint("Add a LIMIT and a pagination parameter to the endpoint's query."));
         }
         Ok(())
     }
@@ -145,14 +147,14 @@ pub(super) struct AnswerColumn {
     post,
     path = "/query",
     params(
-        ("Atoll-Session" = Option<String>, Header, description = "As the last answer had it"),
-        ("Idempotency-Key" = Option<String>, Header, description = "A request that writes takes effect only once"),
+        ("Atoll-Session" = Option<String>, Header, description = "The session clock from the last response"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Retries of a write with the same key are applied only once"),
     ),
     request_body = QueryRequest,
     responses(
-        (status = 200, description = "The statement ran and is committed", body = QueryAnswer),
-        (status = "4XX", description = "The statement, or the request, is wrong", body = super::ErrorAnswer),
-        (status = "5XX", description = "The statement could not run now", body = super::ErrorAnswer),
+        (status = 200, description = "The statement succeeded and was committed", body = QueryAnswer),
+        (status = "4XX", description = "The statement or request is invalid", body = super::ErrorAnswer),
+        (status = "5XX", description = "The server could not run the statement", body = super::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
@@ -162,7 +164,8 @@ pub(super) async fn query(
     Extension(database): Extension<Arc<dyn Database>>,
     request: Request,
 ) -> Result<Response, Failure> {
-    // Before the body is read: who has no business here may not send megabytes either.
+    // Authenticate before reading the body, so that unauthenticated clients cannot make the server buffer large
+    // requests.
     let user = queries.guard.user(&*database, client, request.headers(), request.uri()).await?;
     let carried = Carried::of(request.headers(), None)?;
     let key = request.headers().get(once::HEADER).cloned();
@@ -189,29 +192,29 @@ pub(super) async fn query(
     Ok(response)
 }
 
-/// What is promised of an answer.
+/// Options for executing a request.
 #[derive(Default)]
 pub(super) struct Terms {
-    /// What that has to be, or nothing is kept.
+    /// The required shape of the result. The transaction is rolled back if the result does not match.
     pub(super) returns: Option<Returns>,
-    /// The request counts once, however often it comes.
+    /// The idempotency key, if the request has one.
     pub(super) once: Option<Once>,
-    /// It has a timestamp, if anything was written.
+    /// Whether to include a timestamp in the response if the request writes.
     pub(super) is_stamped: bool,
-    /// What its session begins with, and leaves behind.
+    /// The session state to apply before the request and to capture after it.
     pub(super) carried: Arc<Carried>,
 }
 
-/// A text of statements, which may have parameters if it is a single one.
+/// SQL text to execute. May have parameters only if it is a single statement.
 pub(super) struct Step {
     pub(super) sql: String,
-    /// Types of the parameters that are known before.
+    /// The declared parameter types. `None` means that the type is inferred.
     pub(super) declared: Vec<Option<SqlType>>,
     pub(super) params: Vec<Given>,
 }
 
 impl Queries {
-    /// Who opens a session, and with whose privileges.
+    /// Builds the session startup parameters for `user`. If `role` is set, the session runs with its privileges.
     pub(super) fn startup(&self, user: String, role: Option<String>) -> Startup {
         static REQUESTS: AtomicI32 = AtomicI32::new(0);
         Startup {
@@ -223,10 +226,10 @@ impl Queries {
         }
     }
 
-    /// Runs statements as one transaction, and answers with what the last one gives.
+    /// Runs statements as one transaction and returns the result of the last one.
     ///
     /// # Errors
-    /// Theirs; `QueryCanceled` when the time is up.
+    /// Any statement's error, or `QueryCanceled` on timeout.
     pub(super) async fn ask(
         self: Arc<Self>,
         database: &dyn Database,
@@ -239,7 +242,8 @@ impl Queries {
         canceller.reset();
         let cancel = CancelOnDrop(canceller.clone());
         let http_timeout = self.limits.http_timeout;
-        // A task of its own: when the client goes away, this future is dropped in the middle, and the engine must not be.
+        // Run in a separate task. This future is dropped if the client disconnects, and the engine's future must not be
+        // dropped mid-statement.
         let mut work = tokio::spawn(run(self, session, canceller, steps, terms));
         let answer = tokio::select! {
             biased;
@@ -250,17 +254,17 @@ impl Queries {
                     Ok(done) => done,
                     Err(_) => {
                         work.abort();
-                        let message = "the statement did not end in time, nor when it was cancelled";
+                        let message = "statement timed out and did not respond to cancellation";
                         return Err(Error::new(ErrorKind::QueryCanceled, message).indeterminate());
                     }
                 }
             }
         };
-        answer.map_err(|e| Error::internal(format!("running a query failed: {e}")))?
+        answer.map_err(|e| Error::internal(format!("query task failed: {e}")))?
     }
 }
 
-/// Cancels the statement when the request is given up.
+/// Cancels the running statement when the request is dropped.
 struct CancelOnDrop(Arc<Canceller>);
 
 impl Drop for CancelOnDrop {
@@ -283,9 +287,13 @@ async fn run(
     }
     let in_block = session.status() != TransactionStatus::Idle;
     if answer.is_ok() && in_block {
-        answer =
-            Err(Error::new(ErrorKind::ActiveTransaction, "the request leaves a transaction open: it is rolled back")
-                .hint("Send the whole transaction in one request; without BEGIN it is one already."));
+        answer = Err(Error::new(
+            ErrorKind::ActiveTransaction,
+            "transaction was rolled back because the request left it open",
+        )
+        .hint(
+            "Send the whole transaction in one request. A request without BEGIN already runs as a single transaction.",
+        ));
     }
     let synced = session.sync(answer.is_err()).await;
     terms.carried.leave(&*session);
@@ -296,7 +304,7 @@ async fn run(
     Ok(answer)
 }
 
-/// The answer as it was promised.
+/// Runs the statements and applies `options`: idempotency, the write timestamp and the result check.
 async fn agreed(
     queries: &Queries,
     session: &mut dyn Session,
@@ -315,7 +323,8 @@ async fn agreed(
     }
     let mut answer = statements(queries, session, canceller, steps).await?;
     if terms.is_stamped {
-        // Before the commit, while the rows are locked: who writes them next gets a greater one.
+        // Allocate before the commit, while the rows are still locked, so that the next writer gets a greater
+        // timestamp.
         answer.timestamp = queries.tracer.timestamp(&answer.trace).await;
     }
     if let Some(returns) = terms.returns {
@@ -338,7 +347,7 @@ async fn statements(
     for step in steps {
         let statements = session.parse(&step.sql)?;
         if statements.len() > 1 && !step.params.is_empty() {
-            return Err(Error::new(ErrorKind::Syntax, "parameters go with a single statement"));
+            return Err(Error::new(ErrorKind::Syntax, "cannot use parameters with multiple statements"));
         }
         for statement in statements {
             let started = Instant::now();
@@ -347,7 +356,7 @@ async fn statements(
                 return Err(Error::new(
                     ErrorKind::UndefinedParameter,
                     format!(
-                        "{} parameters were given where the statement has {}",
+                        "request supplies {} parameters, but the statement requires {}",
                         step.params.len(),
                         prepared.param_types.len()
                     ),
@@ -396,7 +405,7 @@ async fn collect(
                 for row in 0..batch.num_rows() {
                     collected.push(cells.iter().map(|c| c.cell(row)))?;
                 }
-                // A SELECT need not be run to its end; a writing statement must be.
+                // A SELECT can stop early, but a statement that writes must run to completion.
                 if collected.truncated && tag == "SELECT" {
                     break;
                 }
@@ -412,16 +421,16 @@ async fn collect(
     }
 }
 
-/// Rows as they are collected.
+/// Accumulates result rows as JSON.
 #[derive(Default)]
 struct Rows {
     columns: Vec<ResultColumn>,
     zone: Zone,
-    /// The keys, each with its colon, as JSON.
+    /// The JSON-encoded object keys, each followed by its colon.
     keys: Vec<Vec<u8>>,
     names: Vec<String>,
     data: Vec<u8>,
-    /// Rows given by the engine, and how many of them are in `data`.
+    /// The number of rows that the engine returned. `kept` of them are in `data`.
     count: u64,
     kept: usize,
     max_rows: usize,
@@ -471,9 +480,9 @@ impl Rows {
         if self.data.len() > self.max_bytes {
             return Err(Error::new(
                 ErrorKind::ProgramLimit,
-                format!("the answer is larger than {} bytes", self.max_bytes),
+                format!("response exceeds the limit of {} bytes", self.max_bytes),
             )
-            .hint("Ask for fewer rows or columns, or use the PostgreSQL wire protocol."));
+            .hint("Select fewer rows or columns, or use the PostgreSQL wire protocol."));
         }
         Ok(())
     }
@@ -483,15 +492,12 @@ impl Rows {
             Some(n) => format!("{tag} {n}"),
             None => tag.to_string(),
         };
-        let message = if self.truncated {
-            format!("{message}; only the first {} rows are in this answer", self.kept)
-        } else {
-            message
-        };
+        let message =
+            if self.truncated { format!("{message}; only the first {} rows are included", self.kept) } else { message };
         let data = String::from_utf8([b"[", self.data.as_slice(), b"]"].concat())
             .map_err(|e| e.to_string())
             .and_then(|text| RawValue::from_string(text).map_err(|e| e.to_string()))
-            .map_err(|e| Error::internal(format!("the answer is not JSON: {e}")))?;
+            .map_err(|e| Error::internal(format!("query result is not valid JSON: {e}")))?;
         let columns = self.names.into_iter().zip(&self.columns);
         Ok(QueryAnswer {
             success: true,
@@ -510,7 +516,7 @@ impl Rows {
     }
 }
 
-/// The columns' names, made distinct: an object has each key once.
+/// Returns the column names with duplicates renamed, because JSON object keys must be unique.
 fn distinct(columns: &[ResultColumn]) -> Vec<String> {
     let mut seen: HashSet<String> = HashSet::new();
     let mut names = Vec::with_capacity(columns.len());

@@ -1,15 +1,16 @@
-//! Tokens: what a client shows in place of its password, for a limited time.
+//! Bearer tokens: time-limited credentials that replace a password.
 //!
-//! A token names a user and when it expires, and is signed with a key that is made from the user's password verifier. So there is no list of tokens: every
-//! node that knows the users can check one, and a new password, or the end of the role, ends all that were given before.
+//! A token contains a user name and an expiry time, and is signed with a key derived from the user's password verifier.
+//! Tokens are therefore not stored: any node that has the roles can validate one. Changing the password or dropping the
+//! role invalidates all earlier tokens.
 //!
-//! Whoever knows the password could make tokens as well, of any duration. So could whoever reads a verifier, which is more than SCRAM lets them do: no view shows
-//! one.
+//! Anyone who has the password could also create tokens of any duration. So could anyone who reads a verifier, which
+//! SCRAM alone would not allow, so no view exposes verifiers.
 //!
-//! Its form is URL-safe Base64 of: a version, the end of its time in seconds since 1970 (8 bytes, big-endian), the signature, the user's name. The signature is of
-//! all the others.
+//! The format is URL-safe Base64 of the version, the expiry in seconds since 1970 (8 bytes, big-endian), the signature
+//! and the user name. The signature covers all other fields.
 //!
-//! Invariant: nothing that a token says is believed before its signature was found right.
+//! Invariant: no field of a token is trusted until its signature has been verified.
 
 use super::auth::{Guard, Login, Proof};
 use super::{Failure, body};
@@ -29,11 +30,11 @@ use utoipa::ToSchema;
 
 const VERSION: u8 = 1;
 
-/// Seconds for which a token is good, if nothing is said, and at most.
+/// Default lifetime of a token, in seconds.
 const USUAL: u32 = 60 * 60;
 const LONGEST: u32 = 24 * 60 * 60;
 
-/// A token as it was read, or made.
+/// A parsed or newly issued token. A parsed token is not yet verified.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Token {
     user: String,
@@ -47,7 +48,7 @@ impl Token {
         Token { user, expires, signature }
     }
 
-    /// Reads one. `None`: it has another form.
+    /// Parses a token. Returns `None` if it is malformed.
     pub(super) fn parse(text: &str) -> Option<Token> {
         let bytes = BASE64.decode(text).ok()?;
         let (version, rest) = bytes.split_first()?;
@@ -57,12 +58,12 @@ impl Token {
         (*version == VERSION).then(|| Token { user, expires: u64::from_be_bytes(*expires), signature: *signature })
     }
 
-    /// Whose it says it is.
+    /// Returns the user name that the token claims.
     pub(super) fn user(&self) -> &str {
         &self.user
     }
 
-    /// Whether it was made with this verifier, and its time is not over.
+    /// Returns true if the token was signed with `verifier` and has not expired.
     pub(super) fn is_good(&self, verifier: &str) -> bool {
         same(&self.signature, &signature(verifier, self.expires, &self.user)) && now() < self.expires
     }
@@ -84,35 +85,35 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// For how long.
+/// A request for a token.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TokenRequest {
-    /// An hour, if nothing is said.
+    /// The token's lifetime in seconds. Defaults to one hour.
     #[schema(minimum = 1, maximum = 86400)]
     seconds: Option<u32>,
 }
 
-/// A token.
+/// An issued token.
 #[derive(Serialize, ToSchema)]
 pub(super) struct TokenAnswer {
-    /// To be sent as `Authorization: Bearer …`, to any node.
+    /// The token. Send it to any node as `Authorization: Bearer …`.
     token: String,
-    /// For how long it is good.
+    /// The token's lifetime in seconds.
     seconds: u32,
 }
 
-/// Gives a token, which does in place of the user's name and password for a while. A new password ends it.
+/// Issues a time-limited token to use instead of the user name and password. Changing the password invalidates it.
 #[utoipa::path(
     post,
     path = "/tokens",
     request_body = Option<TokenRequest>,
     responses(
         (status = 200, description = "A token", body = TokenAnswer),
-        (status = 401, description = "The name or password is wrong", body = super::ErrorAnswer),
+        (status = 401, description = "The user name or password is incorrect", body = super::ErrorAnswer),
         (status = 409, description = "The user has no password", body = super::ErrorAnswer),
-        (status = "4XX", description = "The request is wrong", body = super::ErrorAnswer),
-        (status = "5XX", description = "No node knows the users now", body = super::ErrorAnswer),
+        (status = "4XX", description = "The request is invalid", body = super::ErrorAnswer),
+        (status = "5XX", description = "The roles are currently unavailable", body = super::ErrorAnswer),
     ),
     security(("basic" = [])),
 )]
@@ -126,19 +127,19 @@ pub(super) async fn issue(
     let verifier = match proof {
         Proof::Password { verifier } => verifier,
         Proof::Address => {
-            let message = format!("user \"{user}\" has no password, and so gets no token");
-            let hint = "ALTER ROLE … PASSWORD gives the user one.";
+            let message = format!("cannot issue a token for user \"{user}\", who has no password");
+            let hint = "Use ALTER ROLE … PASSWORD to set one.";
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).hint(hint).into());
         }
         Proof::Token => {
-            let error = Error::new(ErrorKind::InvalidAuthorization, "a token does not get another one");
+            let error = Error::new(ErrorKind::InvalidAuthorization, "cannot use a token to request another token");
             return Err(error.hint("Send the user's name and password with HTTP basic authentication.").into());
         }
     };
     let TokenRequest { seconds } = body::optional(request).await?;
     let seconds = seconds.unwrap_or(USUAL);
     if !(1..=LONGEST).contains(&seconds) {
-        let message = format!("a token is good for 1 to {LONGEST} seconds, not for {seconds}");
+        let message = format!("token lifetime must be between 1 and {LONGEST} seconds, not {seconds}");
         return Err(Error::new(ErrorKind::InvalidParameterValue, message).into());
     }
     let token = Token::new(user, &verifier, now() + u64::from(seconds));
@@ -155,7 +156,7 @@ mod tests {
         let read = Token::parse(&token.to_string());
         assert!(read.as_ref().is_some_and(|read| *read == token && read.user() == "änn"));
         assert!(token.is_good("verifier") && !token.is_good("another") && !token.is_good(""));
-        assert!(!Token::new("änn".to_owned(), "verifier", now()).is_good("verifier"), "its time is over");
+        assert!(!Token::new("änn".to_owned(), "verifier", now()).is_good("verifier"), "the token has expired");
         let later = Token { expires: token.expires + 1, ..token.clone() };
         let foreign = Token { user: "bob".to_owned(), ..token };
         assert!(!later.is_good("verifier") && !foreign.is_good("verifier"));
@@ -167,7 +168,7 @@ mod tests {
         let is_good = |text: &str| Token::parse(text).is_some_and(|token| token.is_good("verifier"));
         assert!(is_good(&text));
         for at in 0..text.len() {
-            assert!(!is_good(&text[..at]), "cut at {at}");
+            assert!(!is_good(&text[..at]), "truncated at {at}");
             let other = if &text[at..=at] == "A" { "B" } else { "A" };
             let forged = [&text[..at], other, &text[at + 1..]].concat();
             assert!(!is_good(&forged), "{at}");

@@ -1,6 +1,7 @@
-//! Where the statements of a request have run, and the timestamp of its writes.
+//! Tracks the sites that a request used, and allocates the timestamp of its writes.
 //!
-//! Invariant: a request does not fail for either, and one that uses no replica group asks nobody where it has run.
+//! Invariant: neither can cause a request to fail. Naming the sites needs no remote call unless the request used a
+//! replica group.
 
 use super::process::Process;
 use crate::metrics::Kind;
@@ -11,16 +12,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a write waits for its timestamp at most.
+/// Maximum time that a write waits for its timestamp.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// For how long writes do without timestamps when one has waited in vain: they hold their locks meanwhile.
+/// How long writes skip timestamps after one has timed out. Writes hold their locks while they wait.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// What the statements of a request have used so far.
+/// The sites that a request has used so far, and whether it has written.
 #[derive(Default)]
 pub(super) struct Trace {
-    /// Each with whether a follower may have answered there.
+    /// Each site, with a flag that is true if a follower may have served the read.
     sites: BTreeSet<(SiteId, bool)>,
     writes: bool,
 }
@@ -32,16 +33,16 @@ impl Trace {
         self.writes |= writes;
     }
 
-    /// Whether no site was used.
+    /// Returns true if no site was used.
     pub(super) fn is_empty(&self) -> bool {
         self.sites.is_empty()
     }
 }
 
-/// Makes fields of an answer of a [`Trace`].
+/// Derives response fields from a [`Trace`].
 pub(super) struct Tracer {
     process: Arc<dyn Process>,
-    /// When a write has last waited in vain.
+    /// When a timestamp request last timed out.
     missed: Mutex<Option<Instant>>,
 }
 
@@ -50,7 +51,7 @@ impl Tracer {
         Tracer { process, missed: Mutex::default() }
     }
 
-    /// For a request that has written, if there is one to be had.
+    /// Allocates a timestamp if the request has written and one is available.
     pub(super) async fn timestamp(&self, trace: &Trace) -> Option<u64> {
         if !trace.writes || self.missed.lock().is_some_and(|at| at.elapsed() < PAUSE) {
             return None;
@@ -60,7 +61,8 @@ impl Tracer {
         drawn.ok().flatten().map(|timestamp| timestamp.0)
     }
 
-    /// The names of the sites. For a replica group it is that of its leader, unless another member may have answered.
+    /// Returns the names of the sites used. A replica group is listed as its leader, unless a follower may have served
+    /// the read.
     pub(super) async fn sites(&self, trace: &Trace, catalog: &Catalog) -> Vec<String> {
         let has_leaders = trace.sites.iter().any(|(site, at_follower)| !at_follower && catalog.is_group(*site));
         let groups = if has_leaders { self.process.groups().await } else { vec![] };

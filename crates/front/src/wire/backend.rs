@@ -1,7 +1,7 @@
-//! Messages to clients, written into one buffer that is sent in as few pieces as possible.
+//! Encodes backend messages into an output buffer, which is sent in as few writes as possible.
 //!
-//! Invariant: every message's length field is the length of what follows; a message that would be longer than the protocol
-//! allows is taken back and refused.
+//! Invariant: every message has a correct length field. A message that exceeds the protocol's maximum length is removed
+//! from the buffer and reported as an error.
 
 use super::frontend::Formats;
 use crate::cells::Cell;
@@ -10,11 +10,11 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Zone};
 use atoll_ports::session::{CopyFormat, Notice, ResultColumn, TransactionStatus};
 use std::borrow::Cow;
 
-/// Writes one message: its tag, the length of the body, the body.
+/// Writes one message: the tag, the length and the body.
 fn message(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
     let at = open(out, tag);
     body(out);
-    // Only rows can be large, and those go through `close` with its check.
+    // Only rows can exceed the maximum length, and the functions that write rows check this result.
     let _ = close(out, at);
 }
 
@@ -31,13 +31,13 @@ fn close(out: &mut Vec<u8>, at: usize) -> Result<()> {
         }
         Err(_) => {
             out.truncate(at - 1);
-            Err(Error::new(ErrorKind::ProgramLimit, "a row is too large for a message"))
+            Err(Error::new(ErrorKind::ProgramLimit, "row is too large for a protocol message"))
         }
     }
 }
 
 fn text(out: &mut Vec<u8>, s: &str) {
-    // A NUL would end the text early and shift everything behind it.
+    // An embedded NUL would terminate the string early and misalign the following fields.
     out.extend(s.bytes().map(|b| if b == 0 { b' ' } else { b }));
     out.push(0);
 }
@@ -63,7 +63,8 @@ pub(super) fn backend_key(out: &mut Vec<u8>, process_id: i32, secret: i32) {
     });
 }
 
-/// We speak 3.0, which is told as a startup packet tells it: for clients that ask for a newer minor version or for options.
+/// Writes NegotiateProtocolVersion for a client that requested a newer minor version or unknown options. The supported
+/// version, 3.0, is encoded as in a startup packet.
 pub(super) fn negotiate_version(out: &mut Vec<u8>, unknown: &[&str]) {
     message(out, b'v', |o| {
         o.extend_from_slice(&(3i32 << 16).to_be_bytes());
@@ -83,7 +84,7 @@ pub(super) fn ready(out: &mut Vec<u8>, status: TransactionStatus) {
     out.extend_from_slice(&[b'Z', 0, 0, 0, 5, state]);
 }
 
-/// The messages without a body.
+/// Writes a message that has no body.
 pub(super) fn bare(out: &mut Vec<u8>, tag: u8) {
     out.extend_from_slice(&[tag, 0, 0, 0, 4]);
 }
@@ -107,8 +108,8 @@ pub(super) fn command_complete(out: &mut Vec<u8>, tag: &str, rows: Option<u64>) 
     });
 }
 
-/// Clients expect a row count after some first words of a tag, and libpq complains if it finds a word there. Such tags
-/// are sent as one word: `MOVE_FRAGMENT`.
+/// Joins a tag into one word, such as `MOVE_FRAGMENT`, if its first word is normally followed by a row count. libpq
+/// reports an error if it finds a word in place of the count.
 fn wire_tag(tag: &str) -> Cow<'_, str> {
     match tag.split_once(' ') {
         Some(("SELECT" | "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "MOVE" | "FETCH" | "COPY", rest))
@@ -120,7 +121,7 @@ fn wire_tag(tag: &str) -> Cow<'_, str> {
     }
 }
 
-/// `typlen` and `atttypmod` of a type, as `pg_type` and `pg_attribute` have them.
+/// Returns the `typlen` and `atttypmod` of a type, as in `pg_type` and `pg_attribute`.
 fn size_and_modifier(ty: &SqlType) -> (i16, i32) {
     match ty {
         SqlType::Bool => (1, -1),
@@ -131,10 +132,10 @@ fn size_and_modifier(ty: &SqlType) -> (i16, i32) {
             (8, digits.map_or(-1, i32::from))
         }
         SqlType::Interval | SqlType::Uuid => (16, -1),
-        // Scale is kept in eleven bits, negative ones too.
+        // The scale is stored in eleven bits and may be negative.
         SqlType::Numeric(Some((p, s))) => (-1, ((i32::from(*p) << 16) | (i32::from(*s) & 0x7ff)) + 4),
         SqlType::Varchar(Some(n)) | SqlType::Char(n) => (-1, i32::try_from(*n).map_or(-1, |n| n.saturating_add(4))),
-        // The modifier of an array is that of its items.
+        // An array has the modifier of its element type.
         SqlType::Array(item) => (-1, size_and_modifier(item).1),
         _ => (-1, -1),
     }
@@ -142,11 +143,11 @@ fn size_and_modifier(ty: &SqlType) -> (i16, i32) {
 
 pub(super) fn row_description(out: &mut Vec<u8>, columns: &[ResultColumn], formats: &Formats) {
     message(out, b'T', |o| {
-        // The engine bounds the number of columns far below 65,536.
+        // The engine limits the number of columns to far fewer than 65,536.
         o.extend_from_slice(&(columns.len() as u16).to_be_bytes());
         for (i, column) in columns.iter().enumerate() {
             text(o, &column.name);
-            // Neither table nor attribute number is known here.
+            // The table OID and attribute number are not available, so send zeros.
             o.extend_from_slice(&[0; 6]);
             let oid = match &column.ty {
                 SqlType::Array(_) if column.is_oid => OID_ARRAY,
@@ -169,13 +170,13 @@ fn code(format: Format) -> u16 {
     }
 }
 
-/// `oid`
+/// The type OID of `oid`.
 const OID: u32 = 26;
 
-/// `oid[]`
+/// The type OID of `oid[]`.
 const OID_ARRAY: u32 = 1028;
 
-/// Types of parameters; `oids`: those that are `oid[]`.
+/// Writes ParameterDescription. `oids` lists the positions of the parameters of type `oid[]`.
 pub(super) fn parameter_description(out: &mut Vec<u8>, types: &[SqlType], oids: &[usize]) {
     message(out, b't', |o| {
         o.extend_from_slice(&(types.len() as u16).to_be_bytes());
@@ -186,10 +187,10 @@ pub(super) fn parameter_description(out: &mut Vec<u8>, types: &[SqlType], oids: 
     });
 }
 
-/// One row, for a session in this time zone.
+/// Writes a DataRow, formatting timestamps in `zone`.
 ///
 /// # Errors
-/// What a value's encoding gives; nothing of the row is left then.
+/// Any error from encoding a value. The partial row is removed from `out`.
 pub(super) fn data_row<'a>(
     out: &mut Vec<u8>,
     columns: &[ResultColumn],
@@ -213,7 +214,7 @@ pub(super) fn data_row<'a>(
     close(out, at)
 }
 
-/// `CopyInResponse` (`G`) or `CopyOutResponse` (`H`): text for all columns, or binary.
+/// Writes `CopyInResponse` (`G`) or `CopyOutResponse` (`H`). All columns use the same format.
 pub(super) fn copy_response(out: &mut Vec<u8>, tag: u8, columns: usize, format: CopyFormat) {
     let code = u8::from(format == CopyFormat::Binary);
     message(out, tag, |o| {
@@ -223,10 +224,10 @@ pub(super) fn copy_response(out: &mut Vec<u8>, tag: u8, columns: usize, format: 
     });
 }
 
-/// `CopyData` with one line or row.
+/// Writes a `CopyData` message with one row.
 ///
 /// # Errors
-/// 54000 for one that is too large, and what its encoding gives; nothing of it is left then.
+/// 54000 if the row is too large, or any error from encoding it. The partial message is removed from `out`.
 pub(super) fn copy_data(out: &mut Vec<u8>, row: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
     let at = open(out, b'd');
     if let Err(error) = row(out) {
@@ -236,16 +237,16 @@ pub(super) fn copy_data(out: &mut Vec<u8>, row: impl FnOnce(&mut Vec<u8>) -> Res
     close(out, at)
 }
 
-/// How bad an error is for the connection.
+/// The severity of an error response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Severity {
-    /// The statement ends.
+    /// Aborts the current statement.
     Error,
-    /// The connection ends.
+    /// Terminates the connection.
     Fatal,
 }
 
-/// An error with the place where data was being read (`COPY t, line 3`).
+/// Writes an ErrorResponse. `context` is the CONTEXT field, such as `COPY t, line 3`.
 pub(super) fn error(out: &mut Vec<u8>, severity: Severity, error: &Error, context: Option<&str>) {
     message(out, b'E', |o| {
         let severity = match severity {

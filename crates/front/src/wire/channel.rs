@@ -1,8 +1,8 @@
-//! The byte stream under a connection: what came in, what is to go out, and when it is sent.
+//! Buffered I/O for a client connection.
 //!
-//! Invariant: answers leave in order and in as few writes as possible: they are collected and sent when the client can be
-//! waiting for them (ReadyForQuery, Flush), when they exceed [`SEND_AT`], or when the engine lets us wait. Nothing grows
-//! without bound: a client that does not read stops the statement that produces its rows.
+//! Invariant: responses are sent in order and in as few writes as possible. They are buffered until the client may be
+//! waiting for them (ReadyForQuery, Flush), the buffer exceeds [`SEND_AT`], or the connection has to wait for the
+//! engine. Buffers are bounded: a client that does not read blocks the statement that produces its rows.
 
 use super::frontend::{self, Frame};
 use super::stop::Stop;
@@ -21,32 +21,33 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// Collected answers are sent once they are this long.
+/// Size at which the output buffer is sent.
 pub(super) const SEND_AT: usize = 64 << 10;
-/// Room made for each read.
+/// Buffer space reserved for each read.
 const READ_SIZE: usize = 8 << 10;
-/// How far input is read ahead while a statement runs.
+/// Maximum input to read ahead while a statement runs.
 const READ_AHEAD: usize = 64 << 10;
-/// Time for a client to take its last answers.
+/// Timeout for sending the remaining output when closing the connection.
 const FAREWELL: Duration = Duration::from_secs(2);
-/// Buffers that have grown beyond this are given back when the connection falls idle.
+/// Buffers with a larger capacity are freed when the connection becomes idle.
 const KEEP: usize = 64 << 10;
 
-/// A connection's stream with its buffers.
+/// A client stream and its input and output buffers.
 pub(super) struct Channel {
     io: ClientStream,
     input: BytesMut,
-    /// Answers not sent yet.
+    /// Output that has not been sent yet.
     pub(super) out: Vec<u8>,
-    /// How many bytes of `out` the client may be waiting for.
+    /// Length of the prefix of `out` that the client may be waiting for.
     due: usize,
-    /// Where the last CommandComplete starts in `out`, while nothing follows it and it is not sent.
+    /// Offset in `out` of the last CommandComplete, as long as it is unsent and is the last message.
     complete_at: Option<usize>,
-    /// Largest message taken.
+    /// Maximum size of an incoming message.
     pub(super) limit: usize,
-    /// Where the connection is served, once it has a session.
+    /// The connection's thread assignment. Set once the session has started.
     pub(super) place: Option<Arc<Place>>,
-    /// One wait for all of the connection, on a token of its own: to begin one takes a lock, which all connections would share.
+    /// Resolves on shutdown. Created once per connection from a child token, because starting a wait takes a lock that
+    /// all connections would otherwise contend for.
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     received: Counter,
     sent: Counter,
@@ -68,26 +69,27 @@ impl Channel {
         }
     }
 
-    /// A message has come, or a piece of an answer has gone: the time to go on on another thread, if that is wanted.
+    /// Moves the connection to another thread if that was requested. Called after a message is received or part of a
+    /// response is sent.
     async fn between(&mut self) {
         if let Some(place) = &self.place
             && place.moved().await
             && let Err(error) = self.io.follow()
         {
-            // Without a file descriptor for it, the stream is still heard of: by way of the thread that it was on.
-            tracing::debug!(%error, "a connection's stream stays with another thread");
+            // No file descriptor was available. The stream still works, with readiness events from its previous thread.
+            tracing::debug!(%error, "could not move client socket to another thread");
         }
     }
 
-    /// Reads more input; an end of the stream is [`Stop::Gone`].
+    /// Reads more input. Returns [`Stop::Gone`] at end of stream.
     pub(super) async fn fill(&mut self) -> Result<(), Stop> {
         fill(&mut self.io, &mut self.input, self.limit, &self.received).await
     }
 
-    /// The next message. Sends what is due before waiting for it.
+    /// Returns the next message. Sends any due output before waiting for it.
     ///
     /// # Errors
-    /// The stream's end, a broken stream, or, while waiting, a shutdown.
+    /// End of stream, an I/O or framing error, or shutdown while waiting.
     pub(super) async fn next_frame(&mut self) -> Result<Frame, Stop> {
         loop {
             if let Some(frame) = frontend::frame(&mut self.input, self.limit).map_err(Stop::Fatal)? {
@@ -107,7 +109,7 @@ impl Channel {
         }
     }
 
-    /// As [`Channel::next_frame`], for the data of a COPY: a cancel request ends the wait.
+    /// Like [`Channel::next_frame`], but for COPY data. A cancel request interrupts the wait.
     pub(super) async fn next_copy_frame(&mut self, canceller: &Canceller) -> Result<Frame, Stop> {
         loop {
             if let Some(frame) = frontend::frame(&mut self.input, self.limit).map_err(Stop::Fatal)? {
@@ -133,11 +135,11 @@ impl Channel {
         }
     }
 
-    /// Waits for work of the engine. While it lasts, sends what is due and watches the client: one that has hung up
-    /// has its statement cancelled. The work goes on also while the client does not read: others may wait for it.
+    /// Awaits `work` while sending due output and watching for a disconnect, which cancels the statement. The work
+    /// makes progress even if the client does not read, because other sessions may be waiting for it.
     ///
     /// # Errors
-    /// The client is gone; the work has ended by then.
+    /// The client has disconnected. `work` has completed by the time this returns.
     pub(super) async fn drive<T>(&mut self, canceller: &Canceller, work: impl Future<Output = T>) -> Result<T, Stop> {
         let mut work = pin!(work);
         if let Poll::Ready(done) = futures::poll!(work.as_mut()) {
@@ -172,7 +174,7 @@ impl Channel {
                 done = &mut work => return Ok(done),
                 read = self.fill(), if watch => match read {
                     Ok(()) => {}
-                    // Messages that came before the end are still to be answered.
+                    // Messages received before the end of the stream must still be processed.
                     Err(_) if !self.input.is_empty() => open = false,
                     Err(stop) => {
                         canceller.cancel();
@@ -184,12 +186,12 @@ impl Channel {
         }
     }
 
-    /// Everything written so far may be sent.
+    /// Marks all buffered output as due for sending.
     pub(super) fn all_due(&mut self) {
         self.due = self.out.len();
     }
 
-    /// Sends what is due, if anything.
+    /// Sends the due output, if any.
     pub(super) async fn send_due(&mut self) -> Result<(), Stop> {
         if self.due == 0 {
             return Ok(());
@@ -203,18 +205,17 @@ impl Channel {
         Ok(())
     }
 
-    /// Sends what is due for the last time, and ends the stream in an orderly way. The client may be gone: that is not
-    /// waited for.
+    /// Sends the remaining due output and shuts the stream down. Times out if the client does not respond.
     pub(super) async fn close(&mut self) {
         let orderly = async {
             self.send_due().await?;
             Ok::<(), Stop>(self.io.shutdown().await?)
         };
-        // Either way there is nobody left to tell.
+        // The connection is closing, so errors cannot be reported.
         let _ = tokio::time::timeout(FAREWELL, orderly).await;
     }
 
-    /// Sends all there is, once that is worth a write.
+    /// Sends all buffered output if it has reached [`SEND_AT`].
     pub(super) async fn send_if_large(&mut self) -> Result<(), Stop> {
         if self.out.len() >= SEND_AT {
             self.all_due();
@@ -224,28 +225,28 @@ impl Channel {
         Ok(())
     }
 
-    /// Ends a statement's answer, in a way that [`Channel::take_back_complete`] can undo.
+    /// Writes CommandComplete, which [`Channel::take_back_complete`] can still retract.
     pub(super) fn complete(&mut self, tag: &str, rows: Option<u64>) {
         self.complete_at = Some(self.out.len());
         super::backend::command_complete(&mut self.out, tag, rows);
     }
 
-    /// The commit failed: the statement that was called complete is not. Works while the message has not been sent.
+    /// Retracts the last CommandComplete after a failed commit. Has no effect if the message was already sent.
     pub(super) fn take_back_complete(&mut self) {
         if let Some(at) = self.complete_at.take() {
             self.out.truncate(at);
         }
     }
 
-    /// More is written behind the last CommandComplete: it stands.
+    /// Makes the last CommandComplete final. Call this before writing further messages.
     pub(super) fn complete_stands(&mut self) {
         self.complete_at = None;
     }
 }
 
-/// Reads more input; an end of the stream is [`Stop::Gone`].
+/// Reads more input. Returns [`Stop::Gone`] at end of stream.
 async fn fill(io: &mut ClientStream, input: &mut BytesMut, limit: usize, received: &Counter) -> Result<(), Stop> {
-    // A large message is made room for as it arrives, not as it is announced.
+    // Grow the buffer as data arrives instead of trusting the announced message length.
     let wanted = frontend::missing(input, limit).min(input.len().max(READ_SIZE)).max(READ_SIZE / 2);
     input.reserve(wanted);
     let n = io.read_buf(input).await?;
@@ -270,7 +271,7 @@ mod tests {
         let (_client, (stream, _)) = (client?, taken?);
         let stop = CancellationToken::new();
         let mut channel = Channel::new(ClientStream::Plain(stream), BytesMut::new(), 1024, &stop);
-        // More than fits between the two.
+        // More than the socket buffers can hold.
         channel.out = vec![0; 64 << 20];
         channel.all_due();
         let (sender, done) = oneshot::channel();
@@ -280,7 +281,7 @@ mod tests {
         };
         let canceller = Canceller::default();
         tokio::select! {
-            _ = channel.drive(&canceller, work) => panic!("nobody has read"),
+            _ = channel.drive(&canceller, work) => panic!("the send finished although the client did not read"),
             done = tokio::time::timeout(Duration::from_secs(60), done) => assert_eq!(done, Ok(Ok(()))),
         }
         Ok(())

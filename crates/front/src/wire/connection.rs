@@ -1,8 +1,8 @@
-//! One connection after its start: the loop over messages, simple queries, transaction ends.
+//! The message loop of an established connection, simple queries, and the end of implicit transactions.
 //!
-//! Invariant: after an error in the extended protocol every message up to Sync is skipped; each Sync and each simple query is
-//! answered by exactly one ReadyForQuery. A commit that fails takes the place of the CommandComplete before it, so that a
-//! client which stops reading at CommandComplete never takes a lost transaction for a committed one.
+//! Invariant: after an error in the extended protocol, every message up to Sync is skipped. Each Sync and each simple
+//! query produces exactly one ReadyForQuery. A commit error replaces the preceding CommandComplete, so a client that
+//! stops reading at CommandComplete never mistakes a failed transaction for a committed one.
 
 use super::backend::{self, Severity};
 use super::channel::Channel;
@@ -21,7 +21,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A client's connection.
+/// An authenticated client connection.
 pub(super) struct Connection {
     pub(super) channel: Channel,
     pub(super) session: Box<dyn Session>,
@@ -30,18 +30,18 @@ pub(super) struct Connection {
     pub(super) workers: Workers,
     pub(super) limits: Arc<Limits>,
     pub(super) metrics: Arc<StatementMetrics>,
-    /// Prepared statements; the unnamed one under the empty name.
+    /// Prepared statements by name. The unnamed statement has the empty name.
     pub(super) statements: HashMap<Box<str>, Statement>,
-    /// Portals; the unnamed one under the empty name.
+    /// Portals by name. The unnamed portal has the empty name.
     pub(super) portals: HashMap<Box<str>, Portal>,
-    /// The engine was asked for something since the last sync.
+    /// True if the session has been used since the last sync.
     pub(super) dirty: bool,
-    /// An extended message failed since the last Sync: skip to the next.
+    /// True if an extended protocol message has failed. Messages are skipped until the next Sync.
     pub(super) skipping: bool,
 }
 
 impl Connection {
-    /// Serves the client until it leaves.
+    /// Processes messages until the connection ends.
     pub(super) async fn run(mut self, place: Arc<Place>) {
         self.channel.place = Some(place);
         let stop = loop {
@@ -85,10 +85,14 @@ impl Connection {
                 self.channel.send_due().await
             }
             Message::Terminate => Err(Stop::Gone),
-            // What is left of a COPY that has failed already.
+            // Ignore leftover messages of a COPY that has already failed.
             Message::CopyData(_) | Message::CopyDone | Message::CopyFail(_) => Ok(()),
             Message::FunctionCall => {
-                self.fail(&Error::unsupported("the function call protocol is not supported: use SELECT"), None);
+                self.fail(
+                    &Error::unsupported("function call protocol is not supported")
+                        .hint("Call the function with SELECT."),
+                    None,
+                );
                 self.finish(true).await
             }
             Message::Password => Err(Stop::Fatal(violation("unexpected password message"))),
@@ -102,7 +106,7 @@ impl Connection {
         }
     }
 
-    /// Has what begins a transaction wait until the database can be used.
+    /// Waits for the database to become available if the message would start a transaction.
     async fn until_open(&mut self, tag: u8) -> Result<Result<(), Error>, Stop> {
         let begins = matches!(tag, b'Q' | b'P' | b'B' | b'E') && self.session.status() == TransactionStatus::Idle;
         if !begins || self.access.is_open() {
@@ -114,20 +118,20 @@ impl Connection {
 
     fn fail_extended(&mut self, error: &Error, context: Option<&str>) {
         self.fail(error, context);
-        // A client that sent Flush instead of Sync waits for this before it sends more; that Flush will be skipped.
+        // Send the error now. A client that uses Flush instead of Sync waits for it, and that Flush will be skipped.
         self.channel.all_due();
         self.skipping = true;
     }
 
-    /// Reports an error of a statement. As in PostgreSQL every one fails the transaction it happens in, also those that the
-    /// engine does not see (a malformed parameter, a bad line of a COPY).
+    /// Reports a statement error and fails the current transaction. As in PostgreSQL, this includes errors that do not
+    /// reach the engine, such as a malformed parameter or an invalid COPY line.
     fn fail(&mut self, error: &Error, context: Option<&str>) {
         self.session.fail();
         self.dirty = true;
         self.report(error, context);
     }
 
-    /// Tells the client of an error, after the notices that came before it.
+    /// Writes pending notices, followed by the error.
     pub(super) fn report(&mut self, error: &Error, context: Option<&str>) {
         self.notices();
         self.metrics.error(error);
@@ -135,7 +139,7 @@ impl Connection {
         backend::error(&mut self.channel.out, Severity::Error, error, context);
     }
 
-    /// Passes on what the session has to say.
+    /// Writes the session's pending notices.
     pub(super) fn notices(&mut self) {
         for notice in self.session.notices() {
             self.channel.complete_stands();
@@ -184,7 +188,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Runs a statement, unless it is one of those that concern this connection's own prepared statements.
+    /// Executes a statement. DEALLOCATE of a protocol-level prepared statement is handled here instead of by the
+    /// engine.
     pub(super) async fn execute(
         &mut self,
         prepared: &Arc<Prepared>,
@@ -206,7 +211,7 @@ impl Connection {
         Ok(execution)
     }
 
-    /// Sends everything that a statement gave.
+    /// Sends the complete result of a statement.
     async fn answer(&mut self, execution: Execution, formats: &Formats, describe: bool) -> Result<Kind, Stop> {
         use super::results::Cursor;
         match execution {
@@ -241,7 +246,7 @@ impl Connection {
         }
     }
 
-    /// Ends the implicit transaction and answers ReadyForQuery.
+    /// Ends the implicit transaction and writes ReadyForQuery.
     async fn finish(&mut self, failed: bool) -> Result<(), Stop> {
         if std::mem::take(&mut self.dirty) {
             let done = self.channel.drive(&self.canceller, self.session.sync(failed)).await?;
@@ -266,7 +271,7 @@ impl Connection {
     }
 }
 
-/// Where the statement starts in the whole text, in characters: positions in its errors count from there.
+/// Returns the character offset of `statement` in `sql`, which is added to its error positions.
 fn locate(sql: &str, statement: &Parsed, from: &mut usize) -> u32 {
     let Some(at) = sql.get(*from..).and_then(|rest| rest.find(&*statement.sql)).map(|at| at + *from) else { return 0 };
     *from = at + statement.sql.len();
@@ -286,7 +291,7 @@ fn shift(stop: Stop, offset: u32) -> Stop {
     }
 }
 
-/// The name in `DEALLOCATE [PREPARE] name`; `ALL` is for the engine.
+/// Returns the name in `DEALLOCATE [PREPARE] name`. Returns `None` for `ALL`, which the engine handles.
 fn deallocated(sql: &str) -> Option<String> {
     let keyword = sql.get(..10).filter(|w| w.eq_ignore_ascii_case("deallocate"))?;
     let mut rest = sql[keyword.len()..].trim().trim_end_matches(';').trim_end();
@@ -304,9 +309,9 @@ fn deallocated(sql: &str) -> Option<String> {
     }
 }
 
-/// What is refused when there are too many of something.
+/// Builds the error for exceeding the limit on prepared statements or portals.
 pub(super) fn too_many(what: &str, limit: usize) -> Error {
-    Error::new(ErrorKind::ProgramLimit, format!("too many {what}: the limit is {limit}"))
+    Error::new(ErrorKind::ProgramLimit, format!("too many {what} (limit is {limit})"))
         .hint("Close those that are no longer needed.")
 }
 

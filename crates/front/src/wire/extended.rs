@@ -1,7 +1,7 @@
-//! The extended protocol: Parse, Bind, Describe, Execute, Close.
+//! The extended query protocol: Parse, Bind, Describe, Execute and Close.
 //!
-//! Invariant: a portal is bound once and run at most once; what it has not sent yet stays with it until it is closed, bound
-//! anew, or its transaction ends. Statements and portals are counted against limits.
+//! Invariant: a portal is bound once and executed at most once. It holds its unsent rows until it is closed, it is
+//! rebound, or its transaction ends. The numbers of statements and portals are limited.
 
 use super::backend;
 use super::connection::{Connection, too_many};
@@ -19,9 +19,9 @@ use std::time::Instant;
 /// A prepared statement.
 #[derive(Clone)]
 pub(super) enum Statement {
-    /// No statement at all in the text.
+    /// An empty query string.
     Empty,
-    /// With the parameters, from 0, that the client declared as of [foreign types](params::is_foreign).
+    /// A statement, and the 0-based positions of the parameters declared with [unsupported types](params::is_foreign).
     Bound(Arc<Prepared>, Arc<[usize]>),
 }
 
@@ -41,7 +41,7 @@ impl Statement {
     }
 }
 
-/// A statement with its parameters.
+/// A statement with bound parameters.
 pub(super) struct Portal {
     statement: Statement,
     formats: Formats,
@@ -49,11 +49,11 @@ pub(super) struct Portal {
 }
 
 enum State {
-    /// Not run yet.
+    /// Not executed yet.
     Bound(Vec<Value>),
-    /// Run; what rows are left.
+    /// Executed. Holds the remaining rows.
     Open(Cursor),
-    /// Run, without rows.
+    /// Executed, with no result set.
     Done,
 }
 
@@ -76,7 +76,7 @@ impl Connection {
                 backend::bare(&mut self.channel.out, backend::CLOSE_COMPLETE);
                 Ok(())
             }
-            // The caller has handled all others.
+            // The caller handles all other messages.
             _ => Err(violation("unexpected message").into()),
         }
     }
@@ -167,10 +167,10 @@ impl Connection {
             .map(|(i, (bytes, ty))| {
                 let format = bind.formats.of(i);
                 let foreign = matches!(&statement, Statement::Bound(_, foreign) if foreign.contains(&i));
-                // Read as text, it would be a value that nobody has sent.
+                // Decoding the binary data as text would produce a different value than the client sent.
                 let value = if foreign && format == Format::Binary && *ty == SqlType::Text && bytes.is_some() {
-                    Err(Error::unsupported("binary values of this parameter's type are not supported")
-                        .hint("Send them as text."))
+                    Err(Error::unsupported("binary format is not supported for the type of this parameter")
+                        .hint("Send the value in text format."))
                 } else {
                     params::decode_parameter(ty, format, *bytes, &zone).and_then(|value| budget.admit(value))
                 };
@@ -224,7 +224,7 @@ impl Connection {
     async fn execute_portal(&mut self, name: &str, max_rows: usize) -> Result<(), Stop> {
         self.channel.complete_stands();
         let started = Instant::now();
-        // Taken out while it runs: an error must not leave a half-read portal behind.
+        // Remove the portal while it runs, so that an error cannot leave a partially read portal behind.
         let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
         let state = std::mem::replace(&mut portal.state, State::Done);
         let (statement, formats) = (&portal.statement, &portal.formats);
@@ -261,7 +261,7 @@ impl Connection {
         };
         if let Some(mut cursor) = cursor {
             let progress = self.fetch(&mut cursor, formats, max_rows).await?;
-            // At its end it lets go of the engine, and gives no rows when it is run again.
+            // Drop a finished cursor to release its engine resources. Executing the portal again returns no rows.
             portal.state = State::Open(match progress {
                 Progress::Suspended => cursor,
                 Progress::Finished => Cursor::rows(cursor.columns, Vec::new(), cursor.tag),

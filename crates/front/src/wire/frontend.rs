@@ -1,29 +1,30 @@
-//! Messages from clients: framing and decoding (PostgreSQL's protocol 3.0, chapter "Message Formats").
+//! Framing and decoding of frontend messages. See "Message Formats" in PostgreSQL's protocol 3.0 documentation.
 //!
-//! Invariant: bytes come from outside. A frame's length is checked against a limit before anything is reserved for it, every
-//! field is read within its frame, and no input panics. An error inside a frame leaves the stream at the next frame.
+//! Invariant: the input is untrusted. A frame's length is checked against a limit before memory is reserved, every
+//! field is read within its frame, and no input causes a panic. After an error inside a frame, the stream is positioned
+//! at the next frame.
 
 use crate::encode::Format;
 use crate::params::utf8;
 use atoll_model::{Error, ErrorKind, Result};
 use bytes::{Buf, Bytes, BytesMut};
 
-/// What a broken length or an unknown message type gives: the stream cannot be followed any further.
+/// Builds a protocol violation error (08P01).
 pub(crate) fn violation(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::ProtocolViolation, message.into())
 }
 
-/// One message: its type and its body.
+/// An undecoded message: its type and body.
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) tag: u8,
     pub(crate) body: Bytes,
 }
 
-/// Cuts the next frame off the buffer. `None`: it is not complete yet.
+/// Removes the next frame from the buffer. Returns `None` if it is incomplete.
 ///
 /// # Errors
-/// 08P01 or 54000: the connection cannot go on.
+/// 08P01 or 54000. Both are fatal to the connection.
 pub(crate) fn frame(buffer: &mut BytesMut, limit: usize) -> Result<Option<Frame>> {
     let &[tag, a, b, c, d, ..] = &buffer[..] else { return Ok(None) };
     if !is_frontend_tag(tag) {
@@ -37,10 +38,10 @@ pub(crate) fn frame(buffer: &mut BytesMut, limit: usize) -> Result<Option<Frame>
     Ok(Some(Frame { tag, body: buffer.split_to(len).freeze() }))
 }
 
-/// Cuts the next untyped packet (startup, cancel, SSL request) off the buffer.
+/// Removes the next untyped packet (startup, cancel or SSL request) from the buffer.
 ///
 /// # Errors
-/// As [`frame`].
+/// See [`frame`].
 pub(crate) fn startup_packet(buffer: &mut BytesMut) -> Result<Option<Bytes>> {
     /// PostgreSQL's `MAX_STARTUP_PACKET_LENGTH`.
     const LIMIT: usize = 10_000;
@@ -53,7 +54,7 @@ pub(crate) fn startup_packet(buffer: &mut BytesMut) -> Result<Option<Bytes>> {
     Ok(Some(buffer.split_to(len).freeze()))
 }
 
-/// Bytes that the frame at the front still lacks, as far as it can be told.
+/// Returns the number of bytes needed to complete the first frame, or 0 if its length is unknown or invalid.
 pub(crate) fn missing(buffer: &BytesMut, limit: usize) -> usize {
     match &buffer[..] {
         &[_, a, b, c, d, ..] => {
@@ -63,7 +64,7 @@ pub(crate) fn missing(buffer: &BytesMut, limit: usize) -> usize {
     }
 }
 
-/// The length field counts itself.
+/// Validates a length field and returns the body length. The field includes its own four bytes.
 fn body_length(field: [u8; 4], limit: usize) -> Result<usize> {
     let len = i32::from_be_bytes(field);
     let body =
@@ -71,9 +72,9 @@ fn body_length(field: [u8; 4], limit: usize) -> Result<usize> {
     if body > limit {
         return Err(Error::new(
             ErrorKind::ProgramLimit,
-            format!("a message of {body} bytes exceeds the limit of {limit}"),
+            format!("message of {body} bytes exceeds the limit of {limit} bytes"),
         )
-        .hint("Raise max_message_bytes, or send less at once."));
+        .hint("Increase max_message_bytes, or send smaller messages."));
     }
     Ok(body)
 }
@@ -82,14 +83,14 @@ fn is_frontend_tag(tag: u8) -> bool {
     matches!(tag, b'B' | b'C' | b'D' | b'E' | b'F' | b'H' | b'P' | b'Q' | b'S' | b'X' | b'c' | b'd' | b'f' | b'p')
 }
 
-/// A statement or a portal.
+/// The object that a Describe or Close message refers to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Target {
     Statement,
     Portal,
 }
 
-/// A decoded message; text and values lie in the frame.
+/// A decoded message. Strings and values borrow from the frame.
 #[derive(Debug)]
 pub(crate) enum Message<'a> {
     Query(&'a str),
@@ -111,12 +112,12 @@ pub(crate) enum Message<'a> {
     CopyData(&'a [u8]),
     CopyDone,
     CopyFail(&'a str),
-    /// Password or SASL answer: read only while authenticating.
+    /// A password or SASL response. Its content is read only during authentication.
     Password,
     FunctionCall,
 }
 
-/// Parameters of a statement, as sent.
+/// A Bind message, with its parameter values still encoded.
 #[derive(Debug)]
 pub(crate) struct Bind<'a> {
     pub(crate) portal: &'a str,
@@ -126,7 +127,7 @@ pub(crate) struct Bind<'a> {
     pub(crate) result_formats: Formats,
 }
 
-/// Format codes: none (all text), one for all, or one each.
+/// Format codes. A client sends none (all text), one for all values, or one per value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Formats {
     All(Format),
@@ -134,7 +135,7 @@ pub(crate) enum Formats {
 }
 
 impl Formats {
-    /// The format of a column or parameter.
+    /// Returns the format of the column or parameter at `index`.
     pub(crate) fn of(&self, index: usize) -> Format {
         match self {
             Formats::All(format) => *format,
@@ -142,7 +143,7 @@ impl Formats {
         }
     }
 
-    /// Whether there is a format for each of so many.
+    /// Returns true if the codes cover exactly `count` values.
     pub(crate) fn fits(&self, count: usize) -> bool {
         match self {
             Formats::All(_) => true,
@@ -150,7 +151,7 @@ impl Formats {
         }
     }
 
-    /// How many codes were given one by one.
+    /// Returns the number of format codes.
     pub(crate) fn len(&self) -> usize {
         match self {
             Formats::All(_) => 1,
@@ -159,7 +160,7 @@ impl Formats {
     }
 }
 
-/// Reads fields off the front of a frame's body.
+/// A cursor over the fields of a frame's body.
 pub(crate) struct Fields<'a> {
     rest: &'a [u8],
 }
@@ -190,7 +191,7 @@ impl<'a> Fields<'a> {
         Ok(i32::from_be_bytes([b[0], b[1], b[2], b[3]]))
     }
 
-    /// A text that ends with a NUL.
+    /// Reads a NUL-terminated string.
     pub(crate) fn text(&mut self) -> Result<&'a str> {
         let end = memchr::memchr(0, self.rest).ok_or_else(|| violation("invalid string in message"))?;
         let text = self.take(end)?;
@@ -238,7 +239,7 @@ impl Frame {
     /// Decodes the body.
     ///
     /// # Errors
-    /// 08P01, 22021, 22023. The stream itself is intact.
+    /// 08P01, 22021 or 22023. The stream remains usable.
     pub(crate) fn decode(&self) -> Result<Message<'_>> {
         let mut fields = Fields::new(&self.body);
         let message = match self.tag {
@@ -254,7 +255,7 @@ impl Frame {
                 let (portal, statement) = (fields.text()?, fields.text()?);
                 let formats = fields.formats()?;
                 let count = usize::from(fields.u16()?);
-                // Each value takes four bytes at least.
+                // Each value takes at least four bytes.
                 let mut values = Vec::with_capacity(count.min(self.body.len() / 4));
                 for _ in 0..count {
                     values.push(match fields.i32()? {
@@ -269,7 +270,7 @@ impl Frame {
             b'C' => Message::Close(fields.target()?, fields.text()?),
             b'E' => {
                 let portal = fields.text()?;
-                // Zero and (as in PostgreSQL) negative numbers: no limit.
+                // As in PostgreSQL, zero or a negative number means no limit.
                 let max_rows = usize::try_from(fields.i32()?).unwrap_or(0);
                 Message::Execute { portal, max_rows }
             }
@@ -315,7 +316,7 @@ mod tests {
             drain(&bytes);
         }
 
-        /// Frames whose outside is right and whose inside is arbitrary, cut anywhere.
+        /// Uses frames with a valid header and an arbitrary body, both complete and truncated.
         #[test]
         fn no_body_panics(
             tag in prop::sample::select(&b"BCDEFHPQSXcdfp"[..]),
@@ -329,7 +330,7 @@ mod tests {
             drain(&bytes[..cut.min(bytes.len())]);
         }
 
-        /// A frame arriving in two pieces is the same as in one.
+        /// A frame decodes identically whether it arrives in one chunk or two.
         #[test]
         fn frames_do_not_depend_on_chunks(body in prop::collection::vec(any::<u8>(), 0..64), cut in 0usize..70) {
             let mut bytes = vec![b'd'];

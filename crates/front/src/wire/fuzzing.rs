@@ -1,7 +1,8 @@
-//! What must hold of the wire decoder for any bytes, whoever makes them up: proptest (below) or a coverage-guided fuzzer (`fuzz/`).
+//! Properties that the wire decoder must satisfy for any input. They are run by proptest (below) and by a
+//! coverage-guided fuzzer (`fuzz/`).
 //!
-//! Each property takes a string of bytes, out of which it draws messages and damage, so that one harness serves both, and what a
-//! fuzzer finds can be pasted into a test as it is. A property fails by panicking.
+//! Each property derives messages and corruptions from a byte string. One harness thus serves both tools, and a fuzzer
+//! finding can be pasted into a test unchanged. A property fails by panicking.
 
 use super::frontend::{Bind, Formats, Frame, Message, Target, frame, missing, startup_packet};
 use super::startup::parameters;
@@ -11,10 +12,10 @@ use crate::params::decode;
 use atoll_model::{Error, ErrorKind, SqlType, Zone, text};
 use bytes::BytesMut;
 
-/// The limit on messages here.
+/// The message size limit used by these properties.
 const LIMIT: usize = 1 << 16;
 
-/// Draws decisions from bytes; when they run out, the simplest ones.
+/// Derives random choices from input bytes. Yields zeros, the simplest choices, once the input is exhausted.
 struct Draw<'a>(&'a [u8]);
 
 impl Draw<'_> {
@@ -41,14 +42,14 @@ impl Draw<'_> {
         (0..self.below(6)).map(|_| alphabet[self.below(alphabet.len())]).collect()
     }
 
-    /// Damages bytes.
+    /// Applies random corruptions to `bytes`.
     fn damage(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.below(3) {
             let at = usize::from(u16::from_be_bytes(self.array())) % (bytes.len() + 1);
             match self.below(6) {
                 0 if at < bytes.len() => bytes[at] ^= 1 << self.below(8),
                 1 if at < bytes.len() => bytes[at] = self.byte(),
-                // Where a length or a count may stand.
+                // This may hit a length or count field.
                 2 if at < bytes.len() => bytes[at] = 0xff,
                 3 => bytes.truncate(at),
                 4 => {
@@ -68,7 +69,7 @@ impl Draw<'_> {
     }
 }
 
-/// Writes a body field by field, as clients do.
+/// Builds a message body field by field, as a client would.
 #[derive(Default)]
 struct Body(Vec<u8>);
 
@@ -106,13 +107,13 @@ fn framed(tag: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Errors of decoding a message whose frame is whole: the connection goes on after them.
+/// Returns true for errors that decoding a well-framed message may return. The connection survives them.
 fn is_error_of_a_message(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::ProtocolViolation | ErrorKind::InvalidEncoding | ErrorKind::InvalidParameterValue)
 }
 
-/// Messages: what a client writes is what is decoded; every part of one is refused with 08P01, and so is every longer one; damage
-/// within one gives some message or an error, and leaves the stream at the next.
+/// Checks message decoding. A valid message round-trips, and any truncated or extended version is rejected with 08P01.
+/// A corrupted body yields a message or an error, and does not affect the next frame.
 pub fn messages(data: &[u8]) {
     let mut draw = Draw(data);
     let (tag, body, expected) = message(&mut draw);
@@ -120,7 +121,7 @@ pub fn messages(data: &[u8]) {
     let decoded = whole.decode();
     assert!(decoded.as_ref().is_ok_and(|message| format!("{message:?}") == expected), "{decoded:?} is not {expected}");
 
-    // Those that hold whatever they hold have no part that is wrong.
+    // Messages with an opaque body are valid at any length.
     if !matches!(tag, b'd' | b'p' | b'F') {
         let longer = [&body[..], &[0]].concat();
         let parts = (0..body.len()).map(|end| &body[..end]);
@@ -140,16 +141,16 @@ pub fn messages(data: &[u8]) {
     let mut damaged = body;
     draw.damage(&mut damaged);
     let mut buffer = BytesMut::from(&[framed(tag, &damaged), framed(b'S', &[])].concat()[..]);
-    let first = frame(&mut buffer, LIMIT).expect("a good frame").expect("a whole frame");
+    let first = frame(&mut buffer, LIMIT).expect("valid frame").expect("complete frame");
     assert_eq!(&first.body[..], &damaged[..]);
     if let Err(error) = first.decode() {
         assert!(is_error_of_a_message(&error), "{error:?}");
     }
-    let second = frame(&mut buffer, LIMIT).expect("a good frame").expect("a whole frame");
+    let second = frame(&mut buffer, LIMIT).expect("valid frame").expect("complete frame");
     assert!(matches!(second.decode(), Ok(Message::Sync)) && buffer.is_empty());
 }
 
-/// A message as a client writes it: its tag, its body, and what decoding has to give.
+/// Generates a message. Returns its tag, its body and the expected `Debug` form after decoding.
 fn message(draw: &mut Draw<'_>) -> (u8, Vec<u8>, String) {
     let body = Body::default();
     let (name, other) = (draw.text(), draw.text());
@@ -217,8 +218,8 @@ fn formats(codes: &[u16]) -> Formats {
     }
 }
 
-/// Streams: however the bytes arrive, the same frames come out of them, none of which holds a byte twice or beyond its end;
-/// what is still missing is told exactly; nothing larger than the limit is waited for.
+/// Checks framing. Any chunking yields the same frames, and the frames cover the input without overlap. The decoder
+/// reports when bytes are missing, and never waits for more than the limit.
 pub fn stream(data: &[u8]) {
     let mut draw = Draw(data);
     let mut bytes = vec![];
@@ -233,7 +234,8 @@ pub fn stream(data: &[u8]) {
     assert_eq!(whole, frames(&bytes, &[1 + draw.below(7), 1 + draw.below(40)]));
 }
 
-/// The frames of a stream that arrives in pieces of these sizes, and the error that ends it.
+/// Splits `bytes` into frames, feeding it in chunks of the given sizes. Also returns the error that ends the stream, if
+/// any.
 fn frames(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<u8>>, Option<ErrorKind>) {
     let (mut buffer, mut found, mut taken, mut rest) = (BytesMut::new(), vec![], 0, bytes);
     let mut sizes = sizes.iter().cycle();
@@ -267,7 +269,8 @@ fn frames(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<u8>>, Option<ErrorKind>) {
     }
 }
 
-/// Startup packets: parameters come back; anything else is an error that PostgreSQL gives too.
+/// Checks startup packets. Valid parameters round-trip, and corrupted packets fail only with errors that PostgreSQL
+/// also returns.
 pub fn startup(data: &[u8]) {
     let mut draw = Draw(data);
     let settings: Vec<(String, String)> =
@@ -277,7 +280,7 @@ pub fn startup(data: &[u8]) {
         body = body.text(name).text(value);
     }
     let body = body.raw(&[0]).0;
-    let (found, unknown) = parameters(&body[4..]).expect("a good packet");
+    let (found, unknown) = parameters(&body[4..]).expect("valid packet");
     assert_eq!((found.user.as_str(), found.settings, unknown), ("x", settings, vec![]));
 
     let mut damaged = [&(body.len() as i32 + 4).to_be_bytes()[..], &body].concat();
@@ -304,7 +307,8 @@ pub fn startup(data: &[u8]) {
     }
 }
 
-/// Parameters: any bytes give a value that can be sent back in both forms and reads back as the same value, or an error of class 22.
+/// Checks parameter decoding. Any input yields either a value that round-trips in both formats, or an error of class
+/// 22, 0A000 or 54000.
 pub fn parameter(data: &[u8]) {
     let mut draw = Draw(data);
     let scalars = [
@@ -349,7 +353,7 @@ pub fn parameter(data: &[u8]) {
     check_parameter(&ty, &bytes);
 }
 
-/// Bytes that are nearly a value of a type in binary form.
+/// Generates bytes that approximate the binary format of `ty`.
 fn binary(draw: &mut Draw<'_>, ty: &SqlType) -> Vec<u8> {
     match ty {
         SqlType::Bool => vec![draw.byte()],
@@ -385,7 +389,7 @@ fn check_parameter(ty: &SqlType, bytes: &[u8]) {
         let again = decode(ty, Format::Text, Some(shown.as_bytes()), &Zone::UTC);
         assert!(
             again.as_ref().is_ok_and(|again| same(again, &value)),
-            "{ty}: {value:?}, shown as {shown}, is {again:?}"
+            "{ty}: {value:?} formatted as {shown} decodes to {again:?}"
         );
         let mut out = vec![];
         match write_binary(ty, Cell::from(&value), &mut out) {
@@ -393,16 +397,16 @@ fn check_parameter(ty: &SqlType, bytes: &[u8]) {
                 let again = decode(ty, Format::Binary, Some(&out), &Zone::UTC);
                 assert!(
                     again.as_ref().is_ok_and(|again| same(again, &value)),
-                    "{ty}: {value:?} in binary is {again:?}"
+                    "{ty}: {value:?} in binary format decodes to {again:?}"
                 );
             }
-            // Arrays whose rows differ in length have no binary form.
+            // Jagged arrays have no binary format.
             Err(error) => assert_eq!(error.kind(), ErrorKind::NotSupported, "{ty}: {value:?}"),
         }
     }
 }
 
-/// The same value; NaN is one value.
+/// Compares values, treating NaN as equal to NaN.
 fn same(a: &atoll_model::Value, b: &atoll_model::Value) -> bool {
     use atoll_model::Value::{Array, Float4, Float8};
     match (a, b) {
@@ -417,7 +421,7 @@ fn same(a: &atoll_model::Value, b: &atoll_model::Value) -> bool {
 mod tests {
     use proptest::prelude::*;
 
-    /// `PROPTEST_CASES` asks for more; a failure prints the smallest input found and how to repeat it.
+    /// Returns the proptest configuration. `PROPTEST_CASES` overrides the number of cases.
     fn cases(default: u32) -> ProptestConfig {
         let asked = std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok());
         ProptestConfig::with_cases(asked.unwrap_or(default))

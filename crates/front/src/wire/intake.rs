@@ -1,7 +1,8 @@
-//! COPY FROM STDIN as a pipeline of two: while the engine takes one batch, the next is read and decoded.
+//! A two-stage pipeline for COPY FROM STDIN: the next batch is read and decoded while the engine writes the current
+//! one.
 //!
-//! Invariant: at most one batch is with the engine, on the threads of [`Workers`]; batches are taken in order; after
-//! [`Intake::settle`] none is.
+//! Invariant: at most one batch is in flight on the [`Workers`] threads, and batches are written in order. None is in
+//! flight after [`Intake::settle`].
 
 use super::stop::Stop;
 use super::workers::Workers;
@@ -12,26 +13,26 @@ use tokio_util::task::AbortOnDropHandle;
 
 type Taken = (Box<dyn RowSink>, Result<()>);
 
-/// The engine's end of a COPY.
+/// Passes the batches of a COPY to the engine.
 pub(super) struct Intake {
-    /// With the engine, or, while it takes a batch, with the task.
+    /// `None` while the task owns the sink to write a batch.
     sink: Option<Box<dyn RowSink>>,
     task: Option<AbortOnDropHandle<Taken>>,
-    /// Which lines the batch with the engine comes from.
+    /// The error context of the batch in flight.
     context: String,
     workers: Workers,
 }
 
 impl Intake {
-    /// One that has taken nothing.
+    /// Creates an idle pipeline.
     pub(super) fn new(sink: Box<dyn RowSink>, workers: Workers) -> Self {
         Intake { sink: Some(sink), task: None, context: String::new(), workers }
     }
 
-    /// Hands over a batch as soon as the one before is taken.
+    /// Waits for the previous batch, then starts writing `batch`.
     ///
     /// # Errors
-    /// Those of the batch before.
+    /// The error of the previous batch.
     pub(super) async fn push(&mut self, batch: RecordBatch, context: String) -> Result<(), Stop> {
         self.settle().await?;
         let Some(mut sink) = self.sink.take() else { return Err(lost().into()) };
@@ -43,20 +44,20 @@ impl Intake {
         Ok(())
     }
 
-    /// Ends the COPY, with nothing on its way to the engine: how many rows it has taken.
+    /// Completes the COPY and returns the number of rows. No batch may be in flight.
     ///
     /// # Errors
-    /// `Internal` when a batch was lost, and those of the engine.
+    /// `Internal` if a batch was lost, or an engine error.
     pub(super) async fn finish(self) -> Result<u64> {
         self.workers.run(self.sink.ok_or_else(lost)?.finish()).await
     }
 
-    /// Waits until nothing is on its way.
+    /// Waits for the batch in flight, if any.
     ///
     /// # Errors
-    /// Those of the last batch.
+    /// The error of that batch.
     pub(super) async fn settle(&mut self) -> Result<(), Stop> {
-        // Taken out only when it has ended: who was dropped while waiting can wait again.
+        // Clear the task only after it has finished, so that this method is cancel-safe.
         let Some(task) = self.task.as_mut() else { return Ok(()) };
         let ended = task.await;
         self.task = None;
@@ -66,7 +67,7 @@ impl Intake {
     }
 }
 
-/// The task has panicked.
+/// Builds the error for a write task that panicked.
 fn lost() -> Error {
-    Error::internal("the rows of COPY were not taken")
+    Error::internal("COPY write task terminated unexpectedly")
 }

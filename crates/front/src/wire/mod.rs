@@ -1,9 +1,10 @@
 //! The PostgreSQL wire protocol, version 3.0.
 //!
-//! Invariant: one task per connection, on one of the [`threads`], drives one [`atoll_ports::session::Session`] and talks to its client
-//! through one [`channel::Channel`]; nothing is shared between connections but limits, counters and the table of cancel keys. Messages
-//! are decoded and encoded here rather than by a library: hostile bytes must end in an error with a SQLSTATE, and a row must
-//! be encoded from its Arrow column straight into the buffer that is sent.
+//! Invariant: each connection has one task, on one of the [`threads`], that drives one
+//! [`atoll_ports::session::Session`] and communicates through one [`channel::Channel`]. Connections share only limits,
+//! counters and the table of cancel keys. Messages are decoded and encoded here rather than by a library, so that
+//! malformed input yields an error with a SQLSTATE and rows are encoded directly from Arrow columns into the send
+//! buffer.
 
 mod backend;
 mod channel;

@@ -1,6 +1,7 @@
-//! Rows on their way to the client: from a portal or a simple query, at once or in pieces.
+//! Sends the result rows of a portal or simple query to the client, and transfers COPY data.
 //!
-//! Invariant: at most one batch is held; the next is asked for only when the client has taken the rows of the last.
+//! Invariant: at most one batch is held. The next is fetched only after the rows of the previous one have been written
+//! to the client.
 
 use super::backend;
 use super::channel::canceled;
@@ -16,7 +17,7 @@ use atoll_ports::session::{BatchStream, Canceller, CopyFormat, CopyIn, CopyOptio
 use futures::StreamExt;
 use std::vec;
 
-/// Rows that are left to send.
+/// The rows of a result that remain to be sent.
 pub(super) struct Cursor {
     pub(super) columns: Vec<ResultColumn>,
     pub(super) tag: &'static str,
@@ -28,7 +29,7 @@ enum Source {
     Batches { stream: BatchStream, current: Vec<Column>, next: usize, len: usize },
 }
 
-/// Whether a cursor has given all its rows.
+/// Whether a cursor has returned all its rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
     Finished,
@@ -45,7 +46,7 @@ impl Cursor {
     }
 }
 
-/// The next batch, unless the statement is cancelled first.
+/// Returns the next batch, or an error if the statement is cancelled first.
 async fn next_batch(stream: &mut BatchStream, canceller: &Canceller) -> Option<Result<arrow_array::RecordBatch>> {
     tokio::select! {
         biased;
@@ -54,13 +55,13 @@ async fn next_batch(stream: &mut BatchStream, canceller: &Canceller) -> Option<R
     }
 }
 
-/// Tags without a number, as PostgreSQL has them.
+/// Returns true if PostgreSQL appends a row count to this command tag.
 fn counted(tag: &str) -> bool {
     !matches!(tag, "SHOW" | "EXPLAIN" | "CALL")
 }
 
 impl Connection {
-    /// Sends rows, `max_rows` at most (0: all), and how the statement ended.
+    /// Sends up to `max_rows` rows (0 for all), followed by CommandComplete or PortalSuspended.
     pub(super) async fn fetch(
         &mut self,
         cursor: &mut Cursor,
@@ -77,7 +78,10 @@ impl Connection {
                     && let Some(row) = rows.next()
                 {
                     if row.len() != columns.len() {
-                        return Err(Error::internal("a result row has another number of values than columns").into());
+                        return Err(Error::internal(
+                            "number of values in result row does not match the number of columns",
+                        )
+                        .into());
                     }
                     backend::data_row(&mut self.channel.out, columns, formats, row.iter().map(Cell::from), &zone)?;
                     sent += 1;
@@ -113,7 +117,7 @@ impl Connection {
         Ok(Progress::Finished)
     }
 
-    /// `COPY … TO STDOUT`.
+    /// Runs `COPY … TO STDOUT`.
     pub(super) async fn copy_out(
         &mut self,
         options: &CopyOptions,
@@ -134,7 +138,8 @@ impl Connection {
         stream: &mut BatchStream,
     ) -> Result<u64, Stop> {
         backend::copy_response(&mut self.channel.out, b'H', columns.len(), options.format);
-        // A header line goes alone, a binary one with what comes next: clients look for both as PostgreSQL sends them.
+        // Clients expect PostgreSQL's framing: a header line is a separate message, and the binary header is sent with
+        // the data that follows.
         let mut header = options.format == CopyFormat::Binary;
         if options.header {
             backend::copy_data(&mut self.channel.out, |out| {
@@ -174,7 +179,7 @@ impl Connection {
         Ok(sent)
     }
 
-    /// `COPY … FROM STDIN`.
+    /// Runs `COPY … FROM STDIN`.
     pub(super) async fn copy_in(&mut self, copy: CopyIn) -> Result<Kind, Stop> {
         let rows = self.copy_in_rows(copy).await?;
         self.channel.complete("COPY", Some(rows));
@@ -190,7 +195,8 @@ impl Connection {
         self.channel.send_due().await?;
         let mut intake = Intake::new(sink, self.workers.clone());
         let read = self.copy_data(&mut decoder, &mut intake).await;
-        // The batch on its way came first, so its error does too; and nobody may write when the transaction ends.
+        // Wait for the batch in flight. Its error takes precedence because its rows came first, and no write may be
+        // running when the transaction ends.
         match self.channel.drive(&self.canceller, intake.settle()).await {
             Ok(settled) => settled?,
             Err(stop) => {
@@ -203,7 +209,7 @@ impl Connection {
         Ok(self.channel.drive(&self.canceller, intake.finish()).await??)
     }
 
-    /// Reads until the client says that it was all, while the engine takes the batch before.
+    /// Reads and decodes COPY data until CopyDone, while the engine writes the previous batch.
     async fn copy_data(&mut self, decoder: &mut Decoder, intake: &mut Intake) -> Result<(), Stop> {
         loop {
             let frame = self.channel.next_copy_frame(&self.canceller).await?;
@@ -217,7 +223,7 @@ impl Connection {
                 Message::CopyFail(why) => {
                     return Err(Error::new(ErrorKind::QueryCanceled, format!("COPY from stdin failed: {why}")).into());
                 }
-                // As in PostgreSQL: a client may have sent them before it knew of the COPY.
+                // Ignored, as in PostgreSQL. A client may send these before it learns that the statement is a COPY.
                 Message::Flush | Message::Sync => {}
                 Message::Terminate => return Err(Stop::Gone),
                 _ => {

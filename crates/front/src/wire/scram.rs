@@ -1,7 +1,7 @@
-//! The server's side of a SCRAM-SHA-256 exchange (RFC 5802 with RFC 7677; no channel binding).
+//! The server side of SCRAM-SHA-256 (RFC 5802 and RFC 7677), without channel binding.
 //!
-//! Invariant: an unknown user goes through the same exchange as a known one, with a salt that only depends on the name, and
-//! fails at its end: nothing on the wire tells whether a user exists.
+//! Invariant: an unknown user goes through the full exchange, with a salt derived from the user name, and fails only at
+//! the end. The exchange does not reveal whether a user exists.
 
 use atoll_ports::scram::{ITERATIONS, KEY_LEN, NoRandomness, Verifier, hash, random, same, sign};
 use base64::Engine as _;
@@ -11,28 +11,28 @@ use std::num::NonZeroU32;
 /// The only mechanism offered.
 pub(super) const MECHANISM: &str = "SCRAM-SHA-256";
 
-/// The exchange cannot go on.
+/// The reason why an exchange failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ScramError {
     /// A message is malformed.
     Malformed(&'static str),
-    /// The proof is wrong, or there is no such user.
+    /// The proof is incorrect, or the user does not exist.
     Refused,
 }
 
-/// An exchange after the server's first message.
+/// The state of an exchange after the server-first message.
 pub(super) struct Exchange {
     verifier: Verifier,
-    /// No password can be right.
+    /// True for a mock exchange, which always fails.
     mock: bool,
-    /// `gs2-header`, as the client must repeat it.
+    /// The `gs2-header`, which the client must repeat in its final message.
     header: String,
     nonce: String,
     client_first_bare: String,
     server_first: String,
 }
 
-/// A verifier for a user who does not exist.
+/// Returns a mock verifier for a user that does not exist.
 pub(crate) fn mock_verifier(secret: &[u8; 32], user: &str) -> Verifier {
     let salt = sign(secret, user.as_bytes());
     Verifier {
@@ -44,7 +44,7 @@ pub(crate) fn mock_verifier(secret: &[u8; 32], user: &str) -> Verifier {
 }
 
 impl Exchange {
-    /// Reads the client's first message and answers it.
+    /// Parses the client-first message and prepares the server-first message.
     pub(super) fn start(
         verifier: Verifier,
         mock: bool,
@@ -56,7 +56,8 @@ impl Exchange {
 
     fn with_nonce(verifier: Verifier, mock: bool, client_first: &str, nonce: &str) -> Result<Exchange, ScramError> {
         let malformed = ScramError::Malformed;
-        // gs2-header: channel binding flag, authorization identity (which PostgreSQL does not use either).
+        // The gs2-header holds the channel binding flag and the authorization identity, which PostgreSQL does not
+        // support either.
         let mut parts = client_first.splitn(3, ',');
         let (Some(flag), Some(identity), Some(bare)) = (parts.next(), parts.next(), parts.next()) else {
             return Err(malformed("incomplete SCRAM client-first message"));
@@ -71,7 +72,7 @@ impl Exchange {
         }
         let mut attributes = bare.split(',');
         if !attributes.next().is_some_and(|a| a.starts_with("n=")) {
-            // This is also where the mandatory extension attribute `m=` would stand.
+            // This also rejects the mandatory extension attribute `m=`, which would appear here.
             return Err(malformed("SCRAM user name expected"));
         }
         let client_nonce = attributes
@@ -91,12 +92,12 @@ impl Exchange {
         })
     }
 
-    /// The server's first message.
+    /// Returns the server-first message.
     pub(super) fn server_first(&self) -> &str {
         &self.server_first
     }
 
-    /// Checks the client's proof; gives the server's last message.
+    /// Verifies the client's proof and returns the server-final message.
     pub(super) fn finish(&self, client_final: &str) -> Result<String, ScramError> {
         let malformed = ScramError::Malformed;
         let (without_proof, proof) = client_final.rsplit_once(",p=").ok_or(malformed("SCRAM proof expected"))?;
@@ -128,10 +129,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The exchange of RFC 7677, section 3.
+    /// Returns the example exchange from RFC 7677, section 3.
     fn rfc() -> Exchange {
         let salt = BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").expect("base64");
-        let verifier = Verifier::derive("pencil", &salt, NonZeroU32::new(4096).expect("not zero"));
+        let verifier = Verifier::derive("pencil", &salt, NonZeroU32::new(4096).expect("nonzero"));
         let server_nonce = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
         Exchange::with_nonce(verifier, false, "n,,n=user,r=rOprNGfwEbeRWgbNEkqO", server_nonce).expect("well-formed")
     }

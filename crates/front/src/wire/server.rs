@@ -1,7 +1,7 @@
-//! The listener of the wire protocol, its connections, and who may cancel what.
+//! Accepts wire protocol connections and handles cancel requests.
 //!
-//! Invariant: connections are bounded twice, those that have logged in by `max_connections` and all of them by that number and
-//! a margin for logins and cancel requests; what is beyond is closed at once.
+//! Invariant: authenticated sessions are limited to `max_connections`. Total connections are limited to that number
+//! plus a margin for logins and cancel requests. Connections beyond that are closed immediately.
 
 use super::backend::{self, Severity};
 use super::channel::Channel;
@@ -32,24 +32,24 @@ use tokio_rustls::rustls;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Connections beyond `max_connections`: those logging in, and cancel requests.
+/// Connections allowed beyond `max_connections`, for logins in progress and cancel requests.
 const MARGIN: usize = 128;
-/// Time for cancelled statements to end.
+/// Timeout for cancelled statements to stop at shutdown, and for sending a final error to a client.
 const FAREWELL: Duration = Duration::from_secs(2);
 
-/// The entrance for the wire protocol: what all its connections share.
+/// State shared by all wire protocol connections.
 pub(crate) struct Server {
     pub(super) limits: Arc<Limits>,
     pub(super) metrics: Arc<StatementMetrics>,
     pub(super) tls: Option<Arc<rustls::ServerConfig>>,
     pub(super) mock_secret: [u8; 32],
     pub(super) shutdown: CancellationToken,
-    /// Where statements run that take longer.
+    /// The runtime for long-running statements.
     pub(super) workers: Workers,
-    /// One permit for each session.
+    /// Limits the number of sessions. Each holds one permit.
     pub(super) places: Arc<Semaphore>,
     pub(super) access: Access,
-    /// One permit for each connection.
+    /// Limits the number of connections. Each holds one permit.
     connections: Arc<Semaphore>,
     threads: Threads,
     tasks: TaskTracker,
@@ -58,10 +58,10 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// One whose longer statements run in the runtime that this is called in.
+    /// Creates the server. Long-running statements use the current runtime.
     ///
     /// # Errors
-    /// When the operating system gives no threads.
+    /// Fails if the connection threads cannot be started.
     pub(crate) fn new(
         config: &FrontConfig,
         mock_secret: [u8; 32],
@@ -87,7 +87,7 @@ impl Server {
         })
     }
 
-    /// A number for a session that no other open one has.
+    /// Returns a process ID that no open session uses.
     pub(super) fn next_process_id(&self) -> i32 {
         loop {
             let id = self.process_ids.fetch_add(1, Ordering::Relaxed) & (crate::http::FIRST_PROCESS_ID - 1);
@@ -101,7 +101,7 @@ impl Server {
         self.cancellers.lock().insert(process_id, (secret, canceller));
     }
 
-    /// Cancels the statement of a session whose secret the client knows. A wrong one is ignored, as the protocol says.
+    /// Cancels the session's statement if `secret` matches. As the protocol specifies, a mismatch is silently ignored.
     pub(super) fn cancel(&self, process_id: i32, secret: i32) {
         let found = self.cancellers.lock().get(&process_id).cloned();
         if let Some((right, canceller)) = found
@@ -117,10 +117,10 @@ impl Server {
         }
     }
 
-    /// Has a connection served on one of the threads, if there may be one more.
+    /// Spawns a connection's task on one of the connection threads.
     ///
     /// # Errors
-    /// `TooManyConnections`
+    /// `TooManyConnections` if the connection limit has been reached.
     fn admit<F>(&self, serving: impl FnOnce(Arc<Place>) -> F) -> Result<(), Error>
     where
         F: Future<Output = ()> + Send + 'static,
@@ -137,23 +137,23 @@ impl Server {
     }
 }
 
-/// There is no place for another client.
+/// Counts a rejected connection and returns its error.
 pub(super) fn too_many() -> Error {
     metrics::counter!("atoll_connections_refused_total", "reason" => "too_many").increment(1);
     Error::new(ErrorKind::TooManyConnections, "sorry, too many clients already")
 }
 
-/// Serves until shutdown, then until the last connection has ended or been ended.
+/// Accepts connections until shutdown, then waits for the open ones to finish or terminates them.
 pub(crate) async fn serve(entrance: Entrance, server: Arc<Server>) {
     let client = |socket: TcpStream, address| {
-        // It was accepted by this thread's event loop, and goes to another.
+        // Deregister the socket from this thread's event loop, so that it can move to another.
         let Ok(socket) = socket.into_std() else { return };
         let shared = server.clone();
         let serving = |place| async move {
             let Ok(socket) = TcpStream::from_std(socket) else { return };
             connection(socket, address, shared, place).await;
         };
-        // One too many is closed at once.
+        // A connection over the limit is closed immediately.
         let _ = server.admit(serving);
     };
     entrance.admit(client).await;
@@ -167,11 +167,11 @@ pub(crate) async fn serve(entrance: Entrance, server: Arc<Server>) {
     }
 }
 
-/// Serves a client that has come to this node.
+/// Serves an accepted connection.
 async fn connection(socket: TcpStream, address: SocketAddr, server: Arc<Server>, place: Arc<Place>) {
-    // Answers are written whole: waiting for more to send would only delay them.
+    // Responses are already buffered, so Nagle's algorithm would only add latency.
     let _ = socket.set_nodelay(true);
-    // A client whose machine is gone is noticed within minutes.
+    // Detect a dead client host within minutes.
     let keepalive =
         socket2::TcpKeepalive::new().with_time(Duration::from_secs(120)).with_interval(Duration::from_secs(20));
     let _ = socket2::SockRef::from(&socket).set_tcp_keepalive(&keepalive);
@@ -187,7 +187,7 @@ async fn connection(socket: TcpStream, address: SocketAddr, server: Arc<Server>,
     }
 }
 
-/// Ends a client's stream in an orderly way, after a last word. The client may be gone: that is not waited for.
+/// Sends a fatal error and shuts the stream down. Times out if the client does not respond.
 async fn farewell(client: &mut (impl AsyncWrite + Unpin), last_word: &Error) {
     let mut out = Vec::new();
     backend::error(&mut out, Severity::Fatal, last_word, None);
@@ -195,11 +195,11 @@ async fn farewell(client: &mut (impl AsyncWrite + Unpin), last_word: &Error) {
         client.write_all(&out).await?;
         client.shutdown().await
     };
-    // Either way there is nobody left to tell.
+    // The connection is closing, so errors cannot be reported.
     let _ = timeout(FAREWELL, orderly).await;
 }
 
-/// Serves a client.
+/// Authenticates a client and runs its session.
 async fn session(arrival: Arrival, database: &dyn Database, deadline: Instant, server: Arc<Server>, place: Arc<Place>) {
     let address = arrival.client.address;
     let Ok(started) = timeout_at(deadline, start(arrival, database, &server)).await else { return };
@@ -224,14 +224,14 @@ async fn session(arrival: Arrival, database: &dyn Database, deadline: Instant, s
     }
 }
 
-/// Tells a client behind what it has been told already.
+/// Sends a fatal error after any buffered output, and closes the connection.
 async fn refuse(channel: &mut Channel, error: &Error) {
     backend::error(&mut channel.out, Severity::Fatal, error, None);
     channel.all_due();
     channel.close().await;
 }
 
-/// Forgets a session however its task ends.
+/// Drop guard that unregisters a session, however its task ends.
 struct Leave<'a> {
     server: &'a Server,
     process_id: i32,

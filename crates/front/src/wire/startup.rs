@@ -1,7 +1,7 @@
-//! From a new client to a session: encryption, the startup packet, authentication.
+//! Connection startup: TLS negotiation, the startup packet and authentication.
 //!
-//! Invariant: before a client has proved who it is, it costs a bounded amount of memory and a bounded time, and learns
-//! nothing but whether its own proof was right.
+//! Invariant: an unauthenticated client uses bounded memory and time, and learns only whether its own proof was
+//! correct.
 
 use super::backend;
 use super::channel::Channel;
@@ -27,33 +27,33 @@ use tokio_rustls::TlsAcceptor;
 const SSL_REQUEST: i32 = 80_877_103;
 const GSS_REQUEST: i32 = 80_877_104;
 const CANCEL_REQUEST: i32 = 80_877_102;
-/// First byte of a TLS handshake: no startup packet is long enough to begin with it.
+/// The first byte of a TLS handshake. No valid startup packet is long enough to begin with it.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Largest password or SASL message.
+/// Maximum size of a password or SASL message.
 const MAX_SASL: usize = 16 << 10;
 
-/// A client that has said what it wants.
+/// A connection whose startup packet or cancel request has been read.
 pub(super) struct Arrival {
     pub(super) stream: ClientStream,
     pub(super) client: Client,
-    /// The startup packet, or a cancel request, without its length.
+    /// The startup packet or cancel request, without its length field.
     packet: Bytes,
-    /// What came behind it.
+    /// Input received after the packet.
     input: BytesMut,
 }
 
-/// What the first packet came to.
+/// The outcome of a successful startup.
 pub(super) enum Start {
-    /// A session, with the place it takes among the connections.
+    /// An established session, with its process ID and session permit.
     Session(Box<Connection>, i32, OwnedSemaphorePermit),
-    /// A request to cancel a statement was carried out; there is no more to do.
+    /// The packet was a cancel request, and it has been processed.
     Cancelled,
 }
 
-/// Turns a client into a session.
+/// Authenticates the client and opens its session, or processes its cancel request.
 ///
 /// # Errors
-/// Why there is none; the caller tells the client where it can.
+/// Returns the failure together with the channel, so that the caller can report it to the client.
 pub(super) async fn start(
     arrival: Arrival,
     database: &dyn Database,
@@ -85,7 +85,7 @@ pub(super) async fn start(
 }
 
 impl Arrival {
-    /// Encrypts where the client asks for it, and reads the startup packet.
+    /// Negotiates TLS if the client requests it, and reads the startup packet.
     pub(super) async fn accept(socket: TcpStream, address: SocketAddr, server: &Server) -> Result<Self, Stop> {
         let mut first = [0u8];
         let mut stream = if socket.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE {
@@ -99,7 +99,7 @@ impl Arrival {
             ClientStream::Plain(socket)
         };
         let mut input = BytesMut::with_capacity(1024);
-        // SSLRequest and GSSENCRequest may come once each, in either order.
+        // SSLRequest and GSSENCRequest may each be sent once, in either order.
         for _ in 0..3 {
             let packet = loop {
                 if let Some(packet) = startup_packet(&mut input).map_err(Stop::Fatal)? {
@@ -117,7 +117,7 @@ impl Arrival {
             }
             match (stream, &server.tls) {
                 (ClientStream::Plain(mut socket), Some(tls)) if code == SSL_REQUEST => {
-                    // Anything sent before the handshake came in clear, from anyone: it must not be taken as encrypted.
+                    // Data received before the handshake is unencrypted and may have been injected, so reject it.
                     if !input.is_empty() {
                         return Err(Stop::Gone);
                     }
@@ -167,7 +167,7 @@ async fn negotiate(
         startup.database.clone_from(&startup.user);
     }
     authenticate(channel, client, database, server, &startup.user).await?;
-    // Only now: whoever cannot log in takes no place away from those who can.
+    // Take a permit only after authentication, so that unauthenticated clients cannot exhaust the session limit.
     let permit = server.places.clone().try_acquire_owned().map_err(|_| Stop::Fatal(too_many()))?;
     let process_id = server.next_process_id();
     startup.process_id = process_id;
@@ -184,10 +184,10 @@ async fn negotiate(
     Ok(Some((session, process_id, permit)))
 }
 
-/// The parameters of a startup packet, behind its version: who connects and how, and protocol options that we do not know.
+/// Parses the parameters that follow the version in a startup packet. Also returns the unrecognized protocol options.
 ///
 /// # Errors
-/// 08P01, 22021; 0A000 for replication; 42601 for malformed `options`.
+/// 08P01 or 22021 for a malformed packet, 0A000 for a replication connection, or 42601 for malformed `options`.
 pub(super) fn parameters(body: &[u8]) -> Result<(Startup, Vec<&str>), Error> {
     let mut fields = Fields::new(body);
     let mut startup = Startup::default();
@@ -213,7 +213,8 @@ pub(super) fn parameters(body: &[u8]) -> Result<(Startup, Vec<&str>), Error> {
     Ok((startup, unknown))
 }
 
-/// The settings in the command-line options of a client (`-c name=value`, `--name=value`), which `PGOPTIONS` sends.
+/// Parses the settings in the `options` startup parameter (`-c name=value`, `--name=value`), which libpq takes from
+/// `PGOPTIONS`.
 fn options(text: &str) -> Result<Vec<(String, String)>, Error> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -221,7 +222,7 @@ fn options(text: &str) -> Result<Vec<(String, String)>, Error> {
     while let Some(c) = chars.next() {
         match c {
             c if c.is_ascii_whitespace() => words.extend(word.take()),
-            // A backslash keeps a blank, or itself, in a word.
+            // A backslash escapes the next character, such as a space or another backslash.
             '\\' => word.get_or_insert_default().extend(chars.next()),
             c => word.get_or_insert_default().push(c),
         }
@@ -258,7 +259,7 @@ async fn authenticate(
         Some(Credentials::Scram(text)) => match Verifier::parse(&text) {
             Some(verifier) => (verifier, false),
             None => {
-                tracing::error!(user, "the stored password verifier is unreadable");
+                tracing::error!(user, "could not parse stored password verifier");
                 mock()
             }
         },
@@ -282,7 +283,7 @@ async fn authenticate(
     if mechanism != MECHANISM {
         return Err(Stop::Fatal(violation("client selected an invalid SASL authentication mechanism")));
     }
-    // Minus one: no first message; this mechanism needs one.
+    // A length of -1 means no initial response, but SCRAM requires one.
     let len = fields.i32().map_err(Stop::Fatal)?;
     let first = fields.rest();
     if usize::try_from(len).ok() != Some(first.len()) {
@@ -299,7 +300,7 @@ async fn authenticate(
     Ok(())
 }
 
-/// Sends what is written and waits for the client's answer to it.
+/// Sends the buffered output and reads the client's SASL response.
 async fn sasl_message(channel: &mut Channel) -> Result<Bytes, Stop> {
     channel.all_due();
     let frame = channel.next_frame().await?;

@@ -1,16 +1,16 @@
-//! Why a message, or a whole connection, ends early.
+//! The error type that aborts a message or a connection.
 
 use atoll_model::Error;
 use std::io;
 
-/// Ends a statement or the connection.
+/// The reason why a statement or connection ends early.
 #[derive(Debug)]
 pub(super) enum Stop {
-    /// The statement failed; the connection goes on.
+    /// The statement failed, and the connection stays open.
     Failed { error: Error, context: Option<String> },
-    /// The client is told, and the connection ends.
+    /// The error is sent to the client, and the connection is closed.
     Fatal(Error),
-    /// The client is gone, or cannot be reached.
+    /// The client has disconnected or is unreachable.
     Gone,
 }
 
@@ -21,7 +21,7 @@ impl From<Error> for Stop {
 }
 
 impl From<io::Error> for Stop {
-    /// A broken connection needs no report: nobody is there to read it.
+    /// Discards the I/O error, because it cannot be reported over a broken connection.
     fn from(_: io::Error) -> Self {
         Stop::Gone
     }

@@ -1,4 +1,4 @@
-//! The byte streams that clients come in: TCP, with or without TLS.
+//! Client byte streams: TCP, with or without TLS.
 
 use socket2::SockRef;
 use std::io;
@@ -15,10 +15,10 @@ pub(super) enum ClientStream {
 }
 
 impl ClientStream {
-    /// Has the event loop of this thread tell what happens to the stream from now on.
+    /// Registers the stream with the current thread's event loop.
     ///
     /// # Errors
-    /// No file descriptor or no memory is left: all is as it was.
+    /// Fails if no file descriptor or memory is available. The stream is then unchanged.
     pub(super) fn follow(&mut self) -> io::Result<()> {
         let socket = match self {
             ClientStream::Plain(socket) => socket,

@@ -1,15 +1,15 @@
-//! Threads that serve connections.
+//! The threads that serve connections.
 //!
-//! Each has an event loop of its own, and a connection's messages are worked on where they arrive: what they wake is mostly there already, so that a
-//! short statement costs no hand-over between threads (thread per core, as in Seastar). Statements that take longer leave it,
-//! see [`super::workers`].
+//! Each thread has its own event loop and processes a connection's messages where they arrive. The tasks that they wake
+//! are usually on the same thread, so a short statement needs no cross-thread handoff (thread per core, as in Seastar).
+//! Longer statements are offloaded; see [`super::workers`].
 //!
-//! As few threads serve as the load needs: what one thread hears of together costs fewer wake-ups, and what its connections ask of other servers
-//! goes there together. So connections gather at the first threads, one that has hardly a pause gives some of them away, and
-//! two that have little to do give theirs to one.
+//! Only as many threads are used as the load requires. Events on one thread share wake-ups, and their requests to other
+//! servers are batched. Connections are therefore packed onto the first threads. A saturated thread migrates some of
+//! its connections, and two lightly loaded threads are consolidated into one.
 //!
-//! Invariants: nothing that runs here blocks its thread, or works for long without awaiting something. A connection moves, and its task with it,
-//! only while it waits for nothing.
+//! Invariants: code on these threads never blocks or runs for long without yielding. A connection and its task migrate
+//! only while the task is not waiting for anything.
 
 use atoll_ports::session::STACK_BYTES;
 use futures::future::BoxFuture;
@@ -27,24 +27,25 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How often a thread looks at its load.
+/// Interval at which a thread measures its load.
 const TURN: Duration = Duration::from_millis(100);
 
-/// After so many turns without a pause a thread has as much to do as it can, however little it gets to do while others keep the processors busy.
+/// Consecutive ticks without idle time after which a thread counts as fully loaded, even if other processes leave it
+/// little CPU time.
 const RESTLESS: u32 = 10;
-/// For so many turns a thread that has given connections away keeps the others: only then it is known what the load of both is.
+/// Ticks to wait after a migration before starting another, so that the loads of both threads can be measured.
 const SETTLING: u32 = 12;
 
-// Loads are shares of a processor, in thousandths.
+// Loads are in thousandths of a CPU.
 
-/// A thread with a greater load gives connections away,
+/// Load above which a thread migrates connections to another.
 const FULL: u32 = 900;
-/// unless the others have nearly as much to do.
+/// Minimum load difference between two threads for a migration.
 const UNEVEN: u32 = 200;
-/// Two threads whose loads are less than this together are one too many.
+/// Two threads are consolidated if their combined load is below this. New connections go to the first thread below it.
 const ROOM: u32 = 750;
 
-/// The threads. They end when this is dropped.
+/// The pool of connection threads. Dropping it stops them.
 pub(super) struct Threads {
     all: Arc<[Thread]>,
     stop: CancellationToken,
@@ -53,23 +54,23 @@ pub(super) struct Threads {
 struct Thread {
     handle: Handle,
     connections: AtomicUsize,
-    /// A connection has come to where there was none.
+    /// Wakes the load monitor when an idle thread gets a connection.
     busy: Notify,
     load: AtomicU32,
-    /// Counts the turns.
+    /// The number of ticks so far.
     turn: AtomicUsize,
     roll: Mutex<Roll>,
 }
 
-/// The connections that have something to do in a turn.
+/// Tracks the connections that are active during a tick.
 #[derive(Default)]
 struct Roll {
-    /// How many of them stay.
+    /// The number of active connections that stay on the thread.
     staying: usize,
     leaving: Option<Leaving>,
 }
 
-/// How many connections are to go to another thread, and what load with them.
+/// A planned migration: the target thread, the number of connections and their estimated load.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Leaving {
     to: usize,
@@ -77,26 +78,28 @@ struct Leaving {
     load: u32,
 }
 
-/// A connection's place on a thread.
+/// The assignment of a connection to a thread.
 pub(super) struct Place {
     threads: Arc<[Thread]>,
     at: AtomicUsize,
-    /// The thread's last turn in which the connection had something to do.
+    /// The last tick in which the connection was active.
     seen: AtomicUsize,
 }
 
 impl Threads {
+    /// Starts `count` threads.
+    ///
     /// # Errors
-    /// When the operating system gives no thread or no event queue.
+    /// Fails if a thread or its event queue cannot be created.
     pub(super) fn start(count: NonZeroUsize) -> io::Result<Self> {
-        // Dropping it ends the threads that there are, should another one fail.
+        // If a later thread fails to start, dropping this stops the earlier ones.
         let mut threads = Threads { all: Arc::new([]), stop: CancellationToken::new() };
         let mut all = Vec::with_capacity(count.get());
         for _ in 0..count.get() {
             let (made, making) = mpsc::channel();
             let stop = threads.stop.clone();
             let body = move || {
-                // It is made on its own thread, so that it also ends there, whatever fails here.
+                // Create the runtime on its own thread, so that it is also dropped there on any failure.
                 let runtime = Builder::new_current_thread().enable_all().build();
                 let sent = made.send(runtime.as_ref().map(|runtime| runtime.handle().clone()).map_err(io::Error::kind));
                 if let (Ok(()), Ok(runtime)) = (sent, runtime) {
@@ -113,7 +116,7 @@ impl Threads {
         Ok(threads)
     }
 
-    /// Has a connection served, as one of `tasks`.
+    /// Assigns a connection to a thread and spawns its task there, tracked by `tasks`.
     pub(super) fn serve<F>(&self, tasks: &TaskTracker, serving: impl FnOnce(Arc<Place>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -124,7 +127,7 @@ impl Threads {
         run(tasks.clone(), place, serving);
     }
 
-    /// Ends them, and whatever still runs there.
+    /// Stops the threads and all tasks still running on them.
     pub(super) fn end(&self) {
         self.stop.cancel();
     }
@@ -136,7 +139,7 @@ impl Drop for Threads {
     }
 }
 
-/// Runs a connection's task on its thread, and then on the one that it moves to.
+/// Runs a connection's task on its assigned thread, and respawns it there whenever the assignment changes.
 fn run(tasks: TaskTracker, place: Arc<Place>, mut serving: BoxFuture<'static, ()>) {
     let at = place.at.load(Relaxed);
     let thread = place.threads[at].handle.clone();
@@ -180,7 +183,8 @@ impl Thread {
         self.connections.fetch_sub(1, Relaxed);
     }
 
-    /// Begins a turn, in which some connections are to leave or none, as `leaving` says when it hears how many were busy in the turn before.
+    /// Starts a new tick. The callback receives the number of connections that were active in the previous tick, and
+    /// returns the migration to perform, if any.
     fn begin_turn(&self, leaving: impl FnOnce(usize) -> Option<Leaving>) -> Option<Leaving> {
         let mut roll = self.roll.lock();
         *roll = Roll { staying: 0, leaving: leaving(roll.staying) };
@@ -189,12 +193,12 @@ impl Thread {
     }
 }
 
-/// Measures the load of this thread, and gives connections away accordingly.
+/// Measures this thread's load on every tick and plans migrations.
 async fn watch(all: Arc<[Thread]>, me: usize) {
     let thread = &all[me];
     let (mut before, mut restless, mut settling) = (0.0, 0, 0u32);
     loop {
-        // Also without connections there may be something to do: those to other servers stay where they were made.
+        // A thread without clients may still have load, because connections to other servers do not migrate.
         if thread.connections.load(Relaxed) == 0 && thread.load() == 0 {
             thread.busy.notified().await;
         }
@@ -210,7 +214,8 @@ async fn watch(all: Arc<[Thread]>, me: usize) {
         settling = settling.saturating_sub(1);
         let leaving = |busy| leaving(&loads, me, busy).filter(|_| settling == 0);
         if let Some(Leaving { to, count, load }) = thread.begin_turn(leaving) {
-            // So that others look for another place, until that one has measured what has come.
+            // Charge the load to the target now, so that other threads do not also choose it before it has measured the
+            // increase.
             all[to].load.fetch_add(load, Relaxed);
             all[to].busy.notify_one();
             if count < usize::MAX {
@@ -220,41 +225,42 @@ async fn watch(all: Arc<[Thread]>, me: usize) {
     }
 }
 
-/// The load after two turns with these shares of a processor. More work counts after two turns, less of it only when it lasts: pauses are short.
+/// Updates the smoothed load from the CPU shares of the last two ticks. The load rises within two ticks but decays
+/// slowly, so that short pauses are ignored.
 fn learned(load: u32, [before, now]: [f64; 2]) -> u32 {
     (((before + now) * 500.0) as u32).max(load - load.div_ceil(8))
 }
 
-/// For how long this thread has had a processor, and for how long it has waited for one.
+/// Returns this thread's total CPU time and run queue wait time.
 fn processor_time() -> [Duration; 2] {
-    // In nanoseconds, as Linux tells them (Documentation/scheduler/sched-stats.rst); zeros where it does not count.
+    // Linux reports nanoseconds, or zeros if accounting is disabled (Documentation/scheduler/sched-stats.rst).
     let told = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let mut times = told.split(' ').map_while(|time| time.parse().ok().map(Duration::from_nanos));
     match (times.next(), times.next()) {
         (Some(had), Some(waited)) if !had.is_zero() => [had, waited],
-        // Without this clock either, no thread seems to have any load, and the first one serves all.
+        // If this clock is also unavailable, all loads are zero and the first thread serves every connection.
         _ => [clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::ZERO, Duration::from), Duration::ZERO],
     }
 }
 
-/// The thread for a new connection.
+/// Chooses the thread for a new connection.
 fn welcoming(loads: &[u32]) -> usize {
     let free = loads.iter().position(|load| *load < ROOM);
     free.or_else(|| (0..loads.len()).min_by_key(|at| loads[*at])).unwrap_or(0)
 }
 
-/// Who is to leave a thread, of so many that have something to do there.
+/// Plans a migration away from thread `me`, which has `busy` active connections.
 fn leaving(loads: &[u32], me: usize, busy: usize) -> Option<Leaving> {
     let load = loads[me];
     if load > FULL {
         let to = (0..loads.len()).min_by_key(|at| loads[*at])?;
         let half = (load - loads[to]) / 2;
-        // One that is alone would only take its load along.
+        // Moving the only active connection would just move the load.
         let count = (busy * half as usize).div_ceil(load as usize);
         return (busy > 1 && half > UNEVEN / 2).then_some(Leaving { to, count, load: half });
     }
     let to = loads[..me].iter().position(|other| other + load < ROOM)?;
-    // Those that have nothing to say now go when they do.
+    // Idle connections migrate when they next become active.
     Some(Leaving { to, count: usize::MAX, load: if busy > 0 { load } else { 0 } })
 }
 
@@ -264,7 +270,8 @@ impl Place {
         Place { threads, at: AtomicUsize::new(at), seen: AtomicUsize::new(0) }
     }
 
-    /// Goes on elsewhere if the connection is to leave its thread, and tells whether it has. Its stream is to follow then.
+    /// Migrates the task if its thread has planned a migration. Returns true if it did, in which case the caller must
+    /// reregister the stream.
     pub(super) async fn moved(&self) -> bool {
         let thread = &self.threads[self.at.load(Relaxed)];
         let turn = thread.turn.load(Relaxed);
@@ -276,7 +283,7 @@ impl Place {
         thread.leave();
         self.threads[to].enter();
         self.at.store(to, Relaxed);
-        // It is polled again there, see `run`.
+        // Yield once, so that `run` respawns the task on the new thread.
         let mut there = false;
         poll_fn(|_| if std::mem::replace(&mut there, true) { Poll::Ready(()) } else { Poll::Pending }).await;
         true
@@ -290,7 +297,7 @@ impl Drop for Place {
 }
 
 impl Roll {
-    /// Where a connection is to go that has something to do.
+    /// Records an active connection. Returns the target thread if it should migrate.
     fn call(&mut self) -> Option<usize> {
         match &mut self.leaving {
             Some(leaving) if leaving.count > 0 => {
@@ -316,7 +323,7 @@ mod tests {
     #[test]
     fn as_few_threads_as_the_load_needs() {
         const ALL: usize = usize::MAX;
-        // Loads, and of which thread how many are busy; where to, how many, and with what load.
+        // Each case is: loads, thread, active connections, and the expected (target, count, load).
         for (loads, me, busy, want) in [
             (&[980, 0, 0][..], 0, 8, Some((1, 4, 490))),
             (&[980, 0, 0], 0, 1, None),
@@ -342,7 +349,7 @@ mod tests {
         assert_eq!([0; 3].map(|_| two.call()), [Some(7), Some(7), None]);
     }
 
-    /// Answers each byte with whether it was read on another thread than the first one.
+    /// Replies to each byte with 1 if the task is on a different thread than it started on, and 0 otherwise.
     async fn answer(stream: TcpStream, place: Arc<Place>) -> io::Result<()> {
         let mut stream = ClientStream::Plain(tokio::net::TcpStream::from_std(stream)?);
         let first = std::thread::current().id();
@@ -372,11 +379,11 @@ mod tests {
         let (threads, tasks) = (Threads::start(NonZeroUsize::MIN.saturating_add(1))?, TaskTracker::new());
         threads.serve(&tasks, async |place| drop(answer(stream, place).await));
         assert!(!moved()?);
-        // The thread itself says that all may stay, which can come between.
+        // Retry, because the thread's own monitor may start a new tick and cancel the migration.
         while !moved()? {
             threads.all[0].begin_turn(|_| Some(Leaving { to: 1, count: 1, load: 0 }));
         }
-        // The other thread finds that it is one too many, as long as it has little to do.
+        // The lightly loaded second thread is consolidated into the first.
         while moved()? {
             std::thread::sleep(Duration::from_millis(5));
         }

@@ -1,8 +1,9 @@
-//! Statements that leave their connection's thread: they are planned and run on the threads of the runtime that serves queries, which share
-//! their work among each other.
+//! Offloads longer statements from the connection's thread. They are planned and executed on the work-stealing query
+//! runtime.
 //!
-//! Invariants: the session is in one place at a time, with its connection or with a task; a task whose answer nobody waits for
-//! any more is aborted. Batches come through a channel for one: nothing is read ahead beyond it. A task's panic is the connection's.
+//! Invariants: the session is owned by either its connection or one task, never both. A task is aborted when its result
+//! is no longer awaited. Batches pass through a channel of capacity one, which bounds read-ahead. A panic in a task
+//! propagates to the connection.
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, SqlType, Value, Zone};
@@ -18,17 +19,17 @@ use tokio::sync::mpsc;
 use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The threads that such statements go to.
+/// A handle to the runtime that executes offloaded statements.
 #[derive(Clone)]
 pub(super) struct Workers(Handle);
 
 impl Workers {
-    /// Those of the runtime that this is called in.
+    /// Uses the current runtime.
     pub(super) fn here() -> Self {
         Workers(Handle::current())
     }
 
-    /// Begins something there, which ends when nobody waits for it any more.
+    /// Spawns `work` on the workers. Dropping the handle aborts it.
     pub(super) fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -36,7 +37,7 @@ impl Workers {
         AbortOnDropHandle::new(self.0.spawn(work))
     }
 
-    /// Has something done there.
+    /// Runs `work` on the workers and returns its result.
     pub(super) async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
         match self.spawn(work).await {
             Ok(done) => done,
@@ -44,7 +45,7 @@ impl Workers {
         }
     }
 
-    /// A session whose longer statements run there.
+    /// Wraps a session so that its longer statements run on the workers.
     pub(super) fn session(&self, session: Box<dyn Session>) -> Box<dyn Session> {
         Box::new(RoamingSession { workers: self.clone(), canceller: session.canceller(), session: Some(session) })
     }
@@ -61,7 +62,7 @@ impl Workers {
         }
     }
 
-    /// Batches that are made there.
+    /// Wraps a stream so that its batches are produced on the workers.
     fn stream(&self, mut stream: BatchStream) -> BatchStream {
         let (sender, receiver) = mpsc::channel(1);
         let task = self.spawn(async move {
@@ -70,7 +71,8 @@ impl Workers {
                     break;
                 }
             }
-            // Whoever is told of the end may take it that the work behind the stream has ended.
+            // Drop the stream first. The receiver may assume that the work behind it has finished once the channel
+            // closes.
             drop(stream);
         });
         futures::stream::unfold((receiver, Some(task)), |(mut receiver, task)| async move {
@@ -87,7 +89,8 @@ impl Workers {
     }
 }
 
-/// A task has ended without an answer: it has panicked, or its runtime ends, and this one will soon.
+/// Handles a task that ended without a result. Propagates a panic. Otherwise the worker runtime is shutting down, so
+/// this waits for the current runtime to stop too.
 async fn gone<T>(error: JoinError) -> T {
     match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
@@ -95,7 +98,7 @@ async fn gone<T>(error: JoinError) -> T {
     }
 }
 
-/// A session that is here, or with the workers.
+/// A session wrapper that moves the session to the workers for longer statements.
 struct RoamingSession {
     workers: Workers,
     canceller: Arc<Canceller>,
@@ -107,7 +110,7 @@ impl RoamingSession {
         self.session.as_mut().ok_or_else(lost)
     }
 
-    /// Has the workers do something with the session.
+    /// Moves the session to the workers, runs `work` on it, and takes it back.
     async fn there<T: Send + 'static>(
         &mut self,
         work: impl for<'s> FnOnce(&'s mut dyn Session) -> BoxFuture<'s, Result<T>> + Send + 'static,
@@ -123,9 +126,9 @@ impl RoamingSession {
     }
 }
 
-/// Somebody stopped waiting for an answer, and asks again.
+/// Builds the error for using a session after an offloaded call was dropped.
 fn lost() -> Error {
-    Error::internal("the session went away with a statement that was given up")
+    Error::internal("session was lost when a statement was abandoned")
 }
 
 #[dyn_async]
@@ -166,7 +169,7 @@ impl Session for RoamingSession {
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         if self.runs_at_once(prepared) {
             let execution = self.here()?.execute(prepared, params).await?;
-            // A query may turn out to be larger than it was the last time.
+            // The query may turn out to be larger than on its previous execution.
             let has_grown = matches!(execution, Execution::Batches { .. }) && !self.runs_at_once(prepared);
             return Ok(if has_grown { self.workers.execution(execution) } else { execution });
         }

@@ -1,4 +1,4 @@
-//! When clients get in: a database that cannot be used for a moment, and one in which nobody has a password.
+//! Tests of client access while the database is unavailable, or while no role has a password.
 
 use crate::fake::{Fake, FakeDatabase};
 use crate::request::request;
@@ -25,7 +25,7 @@ impl Process for Nothing {
     }
 }
 
-/// Entrances whose database the test takes away.
+/// A server whose database availability the test controls.
 struct Entrances {
     handle: FrontHandle,
     now: watch::Sender<Availability>,
@@ -81,7 +81,7 @@ async fn clients_and_their_sessions_wait() -> TestResult {
     let (done, ()) = tokio::join!(known.batch_execute("INSERT"), entrances.open_soon());
     done?;
     assert_eq!(entrances.fake.committed.load(Ordering::SeqCst), 2);
-    assert_eq!(entrances.fake.sessions.load(Ordering::SeqCst), 2, "nobody had to connect again");
+    assert_eq!(entrances.fake.sessions.load(Ordering::SeqCst), 2, "no client had to reconnect");
     Ok(())
 }
 
@@ -91,12 +91,12 @@ async fn nobody_waits_for_ever() -> TestResult {
     let known = entrances.connect().await?;
     entrances.close();
     for error in [entrances.connect().await.err(), known.batch_execute("INSERT").await.err()] {
-        let error = error.ok_or("no error")?;
-        let error = error.as_db_error().ok_or("not the server's")?;
+        let error = error.ok_or("expected an error")?;
+        let error = error.as_db_error().ok_or("expected a server error")?;
         assert_eq!((error.code(), error.message()), (&SqlState::CANNOT_CONNECT_NOW, "there is no majority"));
         assert!(error.hint().is_some());
     }
-    // Over HTTP a query has no answer either, and the node still shows what it is.
+    // HTTP queries fail too, but `/status` still works.
     let address = entrances.handle.http_addr();
     let body = r#"{"query": "SELECT 1"}"#;
     assert_eq!(request(address, "POST", "/query", &["Content-Type: application/json"], body).await.0, 503);
@@ -106,7 +106,7 @@ async fn nobody_waits_for_ever() -> TestResult {
     Ok(())
 }
 
-/// Who balances load learns at once, and without credentials, whether a node answers SQL. That it lives is another thing.
+/// A load balancer can check readiness immediately and without credentials. Liveness is reported separately.
 #[tokio::test]
 async fn readiness_is_told_at_once() -> TestResult {
     let entrances = Entrances::new(Duration::from_secs(600)).await?;
@@ -132,7 +132,7 @@ async fn nobody_waits_in_vain() -> TestResult {
     entrances.now.send_modify(|now| *now = Err(Unavailable::ForLong(why)));
     let told = async { [entrances.connect().await.err(), known.batch_execute("INSERT").await.err()] };
     for error in tokio::time::timeout(Duration::from_secs(60), told).await? {
-        let error = error.ok_or("no error")?;
+        let error = error.ok_or("expected an error")?;
         assert_eq!(error.as_db_error().map(|error| error.message()), Some("it was removed"));
     }
     Ok(())
@@ -149,7 +149,7 @@ async fn no_client_logs_in_before_the_first_password_is_set() -> TestResult {
         password_pending,
         ..FrontConfig::default()
     };
-    // As for a standalone server, the database's own channel is closed.
+    // As on a standalone server, the database's availability channel is closed.
     let database = atoll_front::always(Arc::new(FakeDatabase(fake.clone())));
     let handle = serve(config, database, Arc::new(Nothing)).await?;
     let (status, why) = request(handle.http_addr(), "GET", "/ready", &[], "").await;
@@ -157,12 +157,12 @@ async fn no_client_logs_in_before_the_first_password_is_set() -> TestResult {
 
     let url = format!("host=127.0.0.1 port={} dbname=atoll user=atoll", handle.sql_addr().port());
     let mut login = std::pin::pin!(tokio_postgres::connect(&url, NoTls));
-    assert!(tokio::time::timeout(Duration::from_millis(200), &mut login).await.is_err(), "the client has to wait");
+    assert!(tokio::time::timeout(Duration::from_millis(200), &mut login).await.is_err(), "the login must block");
     *fake.alice.lock() = password;
     pending.send_replace(false);
     drop(login.await?);
 
-    // A password that is removed later does not lock clients out.
+    // Removing the password later does not lock clients out.
     fake.alice.lock().clear();
     assert_eq!(request(handle.http_addr(), "GET", "/ready", &[], "").await.0, 200);
     Ok(())
@@ -174,14 +174,15 @@ async fn nothing_listens_beyond_loopback_until_somebody_has_a_password() -> Test
     let password = std::mem::take(&mut *fake.alice.lock());
     let entrances = Entrances::at("0.0.0.0:0", fake, Duration::from_secs(10)).await?;
     let ports = [entrances.handle.sql_addr().port(), entrances.handle.http_addr().port()];
-    // Who listens at 127.0.0.1 does not listen here; who listens at all addresses does.
+    // This address is served by a wildcard listener, but not by one on 127.0.0.1.
     let elsewhere = Ipv4Addr::new(127, 0, 0, 2);
     let client = entrances.connect().await?;
     for port in ports {
-        let refused = TcpStream::connect((elsewhere, port)).await.err().ok_or("somebody listens")?;
+        let refused =
+            TcpStream::connect((elsewhere, port)).await.err().ok_or("expected the connection to be refused")?;
         assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
     }
-    // Somebody else comes first at one of this machine's addresses, and goes again.
+    // Another socket temporarily holds the port on one local address, so the wildcard bind fails at first.
     let other = TcpListener::bind((Ipv4Addr::new(127, 0, 0, 3), ports[0])).await?;
     *entrances.fake.alice.lock() = password;
     tokio::time::sleep(Duration::from_millis(1500)).await;

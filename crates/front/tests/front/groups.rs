@@ -1,4 +1,4 @@
-//! What HTTP makes of what the drivers of replica groups say.
+//! Tests of how HTTP presents the state that replica group drivers report.
 
 use crate::http::{JSON, ask, open};
 use crate::request::request;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A database by itself with these groups.
+/// A standalone server with the given replica groups.
 struct Grouped(Vec<GroupInfo>);
 
 #[dyn_async]
@@ -29,7 +29,7 @@ impl Process for Grouped {
     }
 }
 
-/// Its first member is lost, and its leader is not the quickest.
+/// Returns a group whose first member is down and whose leader is not the fastest member.
 fn shop() -> GroupInfo {
     let member = |name: &str, role, micros: Option<u64>| MemberInfo {
         name: name.into(),

@@ -1,4 +1,4 @@
-//! HTTP against a made-up database.
+//! HTTP tests against a fake database.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-/// A database by itself.
+/// A standalone server.
 struct Alone;
 
 #[dyn_async]
@@ -26,7 +26,7 @@ impl Process for Alone {
     }
 }
 
-/// One of two nodes.
+/// One node of a two-node cluster.
 struct Member;
 
 #[dyn_async]
@@ -175,7 +175,7 @@ async fn errors_have_all_their_parts() {
     let addr = front.http_addr();
     for (method, path, headers, body, want) in [
         ("POST", "/query", &["Content-Type: application/json"][..], "{", 400),
-        // What a web page could send without asking first.
+        // A web page can send this without a preflight request.
         ("POST", "/query", &["Content-Type: text/plain"][..], "{\"query\":\"INSERT\"}", 415),
         ("GET", "/query", &[][..], "", 405),
         ("GET", "/nothing", &[][..], "", 404),
@@ -222,7 +222,7 @@ async fn a_client_that_hangs_up_cancels_its_statement() {
     drop(stream);
     let started = Instant::now();
     while fake.cancelled.load(Ordering::SeqCst) == 0 {
-        assert!(started.elapsed() < Duration::from_secs(10), "the statement is cancelled");
+        assert!(started.elapsed() < Duration::from_secs(10), "the statement should be cancelled");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -234,12 +234,12 @@ async fn who_may_ask() {
     let body = "{\"query\":\"INSERT\"}";
     for (header, want) in [
         (basic("alice:sécret"), 200),
-        // Remembered now.
+        // The second login uses the cache.
         (basic("alice:sécret"), 200),
         (basic("alice:wrong"), 401),
         (basic("nobody:x"), 401),
         ("Authorization: Bearer x".to_string(), 401),
-        // A page's own name, rebound to loopback.
+        // DNS rebinding: a foreign host name that resolves to loopback.
         ("Host: evil.example".to_string(), 401),
         ("Host: 127.0.0.1".to_string(), 200),
     ] {
@@ -307,7 +307,7 @@ async fn elections_are_for_superusers() {
         (&[JSON], r#"{"policy":"dice"}"#, 400),
         (&[JSON], r#"{"polity":"seer"}"#, 422),
         (&[], r#"{"policy":"seer"}"#, 415),
-        // A web page can send this without asking first.
+        // A web page can send this without a preflight request.
         (&["Origin: http://evil.example"], "", 415),
         (&["Host: evil.example"], "", 401),
         (&[&alice], "", 403),
@@ -348,11 +348,11 @@ async fn a_token_does_for_a_password_until_that_changes() {
     let (_, brief) = ask(&front, "POST", "/tokens", &[&alice, JSON], r#"{"seconds":1}"#).await;
     let (brief, started) = (brief["token"].as_str().unwrap(), Instant::now());
     while insert(brief).await == 200 {
-        assert!(started.elapsed() < Duration::from_secs(10), "it expires");
+        assert!(started.elapsed() < Duration::from_secs(10), "the token should expire");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(insert(token).await, 200);
-    // The same password again is a new one.
+    // Setting the same password again creates a new verifier.
     *fake.alice.lock() = atoll_ports::scram::verifier("sécret").unwrap();
     assert_eq!(insert(token).await, 401);
 }
@@ -442,7 +442,7 @@ async fn shutdown_gives_up_what_does_not_end() {
     asking.await.unwrap();
     let started = Instant::now();
     while fake.sessions.load(Ordering::SeqCst) > 0 {
-        assert!(started.elapsed() < Duration::from_secs(10), "the session ends");
+        assert!(started.elapsed() < Duration::from_secs(10), "the session should be closed");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(fake.cancelled.load(Ordering::SeqCst), 1);

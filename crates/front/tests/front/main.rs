@@ -1,4 +1,4 @@
-//! The entrances against a made-up database.
+//! Tests of the SQL and HTTP listeners against a fake database.
 
 mod access;
 mod fake;

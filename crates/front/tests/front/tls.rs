@@ -1,4 +1,4 @@
-//! Encryption: asked for in the protocol, started at once, and over HTTP.
+//! TLS tests: negotiation by SSLRequest, direct TLS, and HTTPS.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -33,7 +33,7 @@ async fn front() -> FrontHandle {
     serve(config, always(Arc::new(FakeDatabase(Fake::new()))), Arc::new(NoStatus)).await.unwrap()
 }
 
-/// Logs in, runs a query, and looks for a row of its result in what comes back.
+/// Logs in, runs a query, and checks that the response contains one of its rows.
 async fn ask(mut stream: TlsStream<TcpStream>) {
     stream
         .write_all(&[startup(V3, &[("user", "atoll")]), query("SELECT SERIES 3"), raw::message(b'X', &[])].concat())
@@ -51,7 +51,7 @@ async fn tls_by_request() {
     raw.send(&[8i32.to_be_bytes(), 80_877_103i32.to_be_bytes()].concat()).await;
     assert_eq!(raw.stream.read_u8().await.unwrap(), b'S');
     ask(encrypt(raw.stream, None).await.unwrap()).await;
-    // Clear text that came with the request is not taken for encrypted.
+    // Plaintext sent together with the SSLRequest must not be treated as encrypted.
     let mut raw = Raw::open(front.sql_addr()).await;
     let injected = startup(V3, &[("user", "atoll")]);
     raw.send(&[&8i32.to_be_bytes()[..], &80_877_103i32.to_be_bytes(), &injected].concat()).await;
@@ -65,7 +65,7 @@ async fn tls_at_once() {
     let front = front().await;
     let stream = TcpStream::connect(front.sql_addr()).await.unwrap();
     ask(encrypt(stream, Some(b"postgresql")).await.unwrap()).await;
-    // Another protocol's client has come to the wrong door.
+    // A client that offers a different ALPN protocol is rejected.
     let stream = TcpStream::connect(front.sql_addr()).await.unwrap();
     assert!(encrypt(stream, Some(b"h2")).await.is_err());
 }

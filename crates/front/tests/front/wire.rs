@@ -1,4 +1,4 @@
-//! The wire protocol against a made-up database: with a real client, and with one that sends what it likes.
+//! Wire protocol tests against a fake database, using both a real driver and a raw client.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -131,10 +131,10 @@ async fn errors_carry_their_fields() {
     assert_eq!(db.detail(), Some("Key (id)=(1) already exists."));
     assert_eq!(db.hint(), Some("Use ON CONFLICT."));
     assert_eq!((db.constraint(), db.table()), (Some("t_pkey"), Some("t")));
-    // A stream that breaks after its first rows.
+    // A stream that fails after its first rows.
     let error = client.query("SELECT BROKEN", &[]).await.unwrap_err();
     assert_eq!(error.code(), Some(&SqlState::DIVISION_BY_ZERO));
-    // The connection is as good as before.
+    // The connection is still usable.
     assert_eq!(client.query("SELECT SERIES 3", &[]).await.unwrap().len(), 3);
 }
 
@@ -174,7 +174,7 @@ async fn a_transaction_block_fails_and_ends() {
     let status = |answers: &[Answer]| answers.last().unwrap().body[0] as char;
     raw.send(&query("BEGIN")).await;
     assert_eq!(status(&raw.until_ready().await), 'T');
-    // An error that the engine never sees fails the block too.
+    // An error that does not reach the engine also fails the block.
     raw.send(&[bind("", "nothing", &[]), sync()].concat()).await;
     assert_eq!(status(&raw.until_ready().await), 'E');
     raw.send(&query("INSERT")).await;
@@ -205,7 +205,7 @@ async fn flush_sends_answers_and_errors() {
     raw.send(&[parse("", "ECHO int4", &[]), describe('S', ""), flush.clone()].concat()).await;
     let tags: Vec<char> = [raw.next().await, raw.next().await, raw.next().await].map(|a| a.unwrap().tag).into();
     assert_eq!(tags, ['1', 't', 'T']);
-    // An error comes at once, although the Flush behind it is skipped.
+    // The error is sent immediately, although the following Flush is skipped.
     raw.send(&[parse("", "SELECT MISSING", &[]), describe('S', ""), flush].concat()).await;
     assert_eq!(raw.next().await.unwrap().sqlstate(), "42P01");
     assert_eq!(raw.tags(&sync()).await, "Z");
@@ -229,27 +229,27 @@ async fn statements_and_portals_have_their_lives() {
     assert_eq!(answers[0].field(b'W').as_deref(), Some("unnamed portal parameter $1"));
     raw.send(&[execute("p", 0), sync()].concat()).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "34000");
-    // What has no rows runs once.
+    // A portal without a result set can be executed only once.
     raw.send(&[parse("", "INSERT", &[]), bind("", "", &[]), execute("", 0), execute("", 0), sync()].concat()).await;
     assert_eq!(raw.until_ready().await[3].sqlstate(), "55000");
-    // Portals end with their transaction, statements stay.
+    // Portals are closed at the end of the transaction. Statements persist.
     assert_eq!(
         raw.tags(&[bind("p", "a", &["1"]), describe('P', "p"), execute("p", 0), sync()].concat()).await,
         "2TDCZ"
     );
     raw.send(&[execute("p", 0), sync()].concat()).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "34000");
-    // Limits.
+    // Exceed the portal limit.
     raw.send(&[bind("p", "a", &["1"]), bind("q", "a", &["1"]), bind("r", "a", &["1"]), sync()].concat()).await;
     assert_eq!(raw.until_ready().await[2].sqlstate(), "54000");
-    // "a" and the unnamed one are there already.
+    // "a" and the unnamed statement already count toward the statement limit.
     raw.send(&[parse("b", "INSERT", &[]), parse("c", "INSERT", &[]), sync()].concat()).await;
     assert_eq!(raw.until_ready().await[1].sqlstate(), "54000");
-    // DEALLOCATE in SQL reaches the protocol's statements, as drivers expect.
+    // SQL DEALLOCATE also removes protocol-level statements, as drivers expect.
     assert_eq!(raw.tags(&query("DEALLOCATE a")).await, "CZ");
     raw.send(&[bind("", "a", &["1"]), sync()].concat()).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "26000");
-    // Several statements in one Parse, none in another.
+    // Parse rejects multiple statements and accepts an empty one.
     raw.send(&[parse("", "INSERT; INSERT", &[]), sync()].concat()).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "42601");
     assert_eq!(
@@ -275,7 +275,7 @@ async fn copy_in_both_formats() {
     let (_front, fake, client) = client().await;
     let sink = client.copy_in("COPY t FROM STDIN").await.unwrap();
     pin_mut!(sink);
-    // Cut where it hurts: within a number, an escape, a line end.
+    // Split the input at awkward points: inside a field, an escape and a line ending.
     for chunk in ["1\trow", " 1\n2", "\t\\N\n3\ta\\", "tb\\\\\n-4\t\n", "5\tlast"] {
         sink.send(bytes::Bytes::from(chunk)).await.unwrap();
     }
@@ -343,17 +343,17 @@ async fn copy_errors_name_the_place() {
         assert_eq!(answers[1].sqlstate(), sqlstate);
         assert_eq!(answers[1].field(b'W').as_deref(), Some(context));
     }
-    // The extended protocol: what is left of the data is skipped up to Sync.
+    // In the extended protocol, the remaining data is skipped up to Sync.
     let start = [parse("", "COPY t FROM STDIN", &[]), bind("", "", &[]), execute("", 0)].concat();
     assert_eq!(
         raw.tags(&[start.clone(), data("bad\n"), data("1\tx\n"), message(b'c', &[]), sync()].concat()).await,
         "12GEZ"
     );
-    // A client that gives up.
+    // The client aborts with CopyFail.
     raw.send(&[query("COPY t FROM STDIN"), data("1\tx\n"), message(b'f', b"no more\0")].concat()).await;
     assert_eq!(raw.until_ready().await[1].sqlstate(), "57014");
     assert_eq!(fake.copied.lock().len(), 0);
-    // A Sync that came too early is ignored while copying.
+    // An early Sync is ignored during COPY.
     assert_eq!(raw.tags(&[start, sync(), data("1\tx\n"), message(b'c', &[]), sync()].concat()).await, "12GCZ");
     assert_eq!(fake.copied.lock().len(), 1);
 }
@@ -398,7 +398,7 @@ async fn a_client_that_goes_away_takes_its_work_with_it() {
     drop(raw);
     eventually("the session ends", || fake.sessions.load(Ordering::SeqCst) == 0).await;
     assert_eq!(fake.cancelled.load(Ordering::SeqCst), 1);
-    // One that does not read stops an endless result, and is noticed when it goes.
+    // A client that does not read blocks an endless result, and its disconnect is still detected.
     let mut raw = Raw::ready(front.sql_addr()).await;
     raw.send(&query("SELECT ENDLESS")).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
@@ -445,8 +445,8 @@ async fn too_many_connections() {
     let error = connect(&front, "user=atoll").await.err().unwrap();
     assert_eq!(error.code(), Some(&SqlState::TOO_MANY_CONNECTIONS));
     drop(first);
-    eventually("a place is free", || fake.sessions.load(Ordering::SeqCst) == 1).await;
-    // The permit is given back right after the session.
+    eventually("the first session ends", || fake.sessions.load(Ordering::SeqCst) == 1).await;
+    // The permit is released just after the session is dropped.
     tokio::time::sleep(Duration::from_millis(20)).await;
     connect(&front, "user=atoll").await.unwrap();
 }
@@ -455,7 +455,7 @@ async fn too_many_connections() {
 async fn startup_packets_of_all_kinds() {
     let (front, _fake) = front(Limits::default()).await;
     let addr = front.sql_addr();
-    // Encryption is refused in one byte, and the client goes on.
+    // The server declines encryption with one byte, and the client continues in plaintext.
     let mut raw = Raw::open(addr).await;
     for code in [80_877_103i32, 80_877_104] {
         raw.send(&[8i32.to_be_bytes(), code.to_be_bytes()].concat()).await;
@@ -486,7 +486,7 @@ async fn hostile_streams_end_in_errors() {
     let limits = Limits { max_message_bytes: 100_000, ..Limits::default() };
     let (front, fake) = front(limits).await;
     let addr = front.sql_addr();
-    // Inside a message: an error, and the connection goes on.
+    // A malformed body causes an error, and the connection stays open.
     let mut raw = Raw::ready(addr).await;
     for bytes in [
         message(b'P', b"x"),
@@ -502,7 +502,7 @@ async fn hostile_streams_end_in_errors() {
     assert_eq!(raw.until_ready().await[0].sqlstate(), "22021");
     raw.send(&message(b'F', &[0; 8])).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "0A000");
-    // A broken frame: the connection ends, after saying why.
+    // A malformed frame causes a fatal error, and the connection is closed.
     for (bytes, sqlstate) in [
         (vec![b'Q', 0xff, 0xff, 0xff, 0xff], "08P01"),
         (vec![b'Q', 0, 0, 0, 0], "08P01"),
@@ -516,7 +516,7 @@ async fn hostile_streams_end_in_errors() {
         assert_eq!((answer.sqlstate().as_str(), answer.field(b'S').as_deref()), (sqlstate, Some("FATAL")));
         assert_eq!(raw.next().await, None);
     }
-    // Noise from the first byte on.
+    // Garbage instead of a startup packet.
     for noise in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 64], &[0xff; 64], &[0x16, 3, 1, 0, 1]] {
         let mut raw = Raw::open(addr).await;
         raw.send(noise).await;
@@ -541,7 +541,7 @@ async fn shutdown_says_goodbye() {
     let watching = async {
         assert_eq!(idle.next().await.unwrap().sqlstate(), "57P01");
         assert_eq!(idle.next().await, None);
-        // The running statement had its grace.
+        // The running statement is cancelled after the grace period.
         assert_eq!(busy.until_ready().await[0].sqlstate(), "57014");
         assert_eq!(busy.next().await.unwrap().sqlstate(), "57P01");
     };

@@ -1,9 +1,13 @@
-//! Who may do what: roles, their membership in each other, owners of relations, and privileges on them.
+//! Access control: roles, role memberships, relation owners and privileges.
 //!
-//! The rules are PostgreSQL's (its manual, chapters 22 and 5.7). Invariants: an owner that is not written down is
-//! [`BOOTSTRAP_ROLE`], so a catalog of an older version, which knows no owners, is one in which that role owns everything; a list
-//! that is not written down is the default one, which gives the owner everything; every entry names roles that there are
-//! ([`Catalog::apply`](super::Catalog::apply) drops no role that one names).
+//! The rules follow PostgreSQL (see chapter 22 and section 5.7 of its manual).
+//!
+//! Invariants:
+//! - A relation with no recorded owner belongs to [`BOOTSTRAP_ROLE`]. That role therefore owns everything in a catalog
+//!   whose format predates ownership.
+//! - An object with no stored access control list has the default list, which grants all privileges to the owner.
+//! - Every entry refers to existing roles: [`Catalog::apply`](super::Catalog::apply) does not drop a role that is still
+//!   referenced.
 
 use super::{Catalog, NamedObject};
 use crate::RelationId;
@@ -11,33 +15,34 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The superuser of a fresh data directory: it owns what has no other owner, and is never dropped.
+/// The superuser created in a new data directory. Owns every object that has no other owner, and cannot be dropped.
 pub const BOOTSTRAP_ROLE: &str = "atoll";
 
-/// Members of a role of this name may do what concerns the cluster: sites, moves of fragments, VERIFY, transactions left in doubt.
+/// The role whose members may administer the cluster: manage sites, move fragments, run `VERIFY` and resolve in-doubt
+/// transactions.
 pub const ADMINISTRATORS: &str = "atoll_admin";
 
 /// A role.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Role {
-    /// Its name.
+    /// The role's name.
     pub name: String,
-    /// May connect.
+    /// True if the role can log in.
     pub login: bool,
-    /// May do anything.
+    /// True if the role bypasses all privilege checks.
     pub superuser: bool,
     /// SCRAM-SHA-256 verifier, if a password is set.
     pub password: Option<String>,
-    /// Has the privileges of the roles that it is a member of without SET ROLE.
+    /// True if the role has the privileges of the roles that it belongs to without `SET ROLE`.
     #[serde(default = "yes")]
     pub inherit: bool,
-    /// May make, change and drop roles that are no superusers.
+    /// True if the role can create, alter and drop non-superuser roles.
     #[serde(default)]
     pub create_role: bool,
-    /// Kept and shown: there is one database.
+    /// Stored and displayed, but has no effect because there is only one database.
     #[serde(default)]
     pub create_db: bool,
-    /// When its password expires, in microseconds since 1970; `None`: never.
+    /// The password's expiry time in microseconds since the Unix epoch, or `None` if it never expires.
     #[serde(default)]
     pub valid_until: Option<i64>,
 }
@@ -47,7 +52,7 @@ fn yes() -> bool {
 }
 
 impl Role {
-    /// A role with nothing but a name.
+    /// Creates a role with default attributes.
     pub fn new(name: impl Into<String>) -> Self {
         Role {
             name: name.into(),
@@ -62,7 +67,7 @@ impl Role {
     }
 }
 
-/// What CREATE and ALTER ROLE say of a role; `None` leaves as it is.
+/// The attributes specified in `CREATE ROLE` or `ALTER ROLE`. `None` leaves an attribute unchanged.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RoleChange {
@@ -78,7 +83,7 @@ pub struct RoleChange {
     pub create_db: Option<bool>,
     /// PASSWORD: a SCRAM verifier; `Some(None)` removes it.
     pub password: Option<Option<String>>,
-    /// VALID UNTIL; `Some(None)`: for ever.
+    /// VALID UNTIL. `Some(None)` means that the password never expires.
     pub valid_until: Option<Option<i64>>,
 }
 
@@ -101,7 +106,7 @@ impl fmt::Debug for RoleChange {
 #[serde(transparent)]
 pub struct Privileges(u16);
 
-/// (privilege, its letter in an access control list, its name), in the order in which PostgreSQL prints them.
+/// Each privilege with its ACL letter and its name, in the order in which PostgreSQL prints them.
 const NAMES: [(Privileges, char, &str); 10] = [
     (Privileges::INSERT, 'a', "INSERT"),
     (Privileges::SELECT, 'r', "SELECT"),
@@ -116,7 +121,7 @@ const NAMES: [(Privileges, char, &str); 10] = [
 ];
 
 impl Privileges {
-    /// None.
+    /// The empty set.
     pub const NONE: Privileges = Privileges(0);
     /// SELECT
     pub const SELECT: Privileges = Privileges(1);
@@ -128,63 +133,63 @@ impl Privileges {
     pub const DELETE: Privileges = Privileges(8);
     /// TRUNCATE
     pub const TRUNCATE: Privileges = Privileges(16);
-    /// REFERENCES: to be named by foreign keys.
+    /// REFERENCES, which allows foreign keys to reference the table.
     pub const REFERENCES: Privileges = Privileges(32);
-    /// TRIGGER: part of ALL; there are no triggers.
+    /// TRIGGER. Included in ALL, although triggers are not supported.
     pub const TRIGGER: Privileges = Privileges(64);
-    /// USAGE of a sequence or schema.
+    /// USAGE on a sequence or schema.
     pub const USAGE: Privileges = Privileges(128);
     /// CREATE in a schema.
     pub const CREATE: Privileges = Privileges(256);
-    /// EXECUTE of an endpoint.
+    /// EXECUTE on an endpoint.
     pub const EXECUTE: Privileges = Privileges(512);
-    /// What there is on tables and views.
+    /// All privileges that apply to tables and views.
     pub const TABLE: Privileges = Privileges(1 | 2 | 4 | 8 | 16 | 32 | 64);
-    /// What there is on sequences.
+    /// All privileges that apply to sequences.
     pub const SEQUENCE: Privileges = Privileges(1 | 4 | 128);
-    /// What there is on schemas.
+    /// All privileges that apply to schemas.
     pub const SCHEMA: Privileges = Privileges(128 | 256);
 
-    /// Those of either.
+    /// Returns the union of the two sets.
     #[must_use]
     pub fn and(self, other: Privileges) -> Privileges {
         Privileges(self.0 | other.0)
     }
 
-    /// Those of both.
+    /// Returns the intersection of the two sets.
     #[must_use]
     pub fn both(self, other: Privileges) -> Privileges {
         Privileges(self.0 & other.0)
     }
 
-    /// Those that are not of the other.
+    /// Returns the privileges in `self` that are not in `other`.
     #[must_use]
     pub fn without(self, other: Privileges) -> Privileges {
         Privileges(self.0 & !other.0)
     }
 
-    /// Whether all of the others are among these.
+    /// Returns true if `self` includes every privilege in `other`.
     pub fn contain(self, other: Privileges) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Whether there is none.
+    /// Returns true if the set is empty.
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// The privilege of that name, in upper case.
+    /// Looks up a privilege by its upper-case name.
     pub fn named(name: &str) -> Option<Privileges> {
         NAMES.iter().find(|(_, _, n)| *n == name).map(|(p, ..)| *p)
     }
 
-    /// Each: itself, its letter in an access control list, its name.
+    /// Iterates over the privileges in the set, yielding each with its ACL letter and its name.
     pub fn each(self) -> impl Iterator<Item = (Privileges, char, &'static str)> {
         NAMES.into_iter().filter(move |(p, ..)| self.contain(*p))
     }
 }
 
-/// What privileges are on.
+/// An object on which privileges can be granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Securable {
     /// A table, view, sequence or endpoint.
@@ -193,78 +198,82 @@ pub enum Securable {
     Schema,
 }
 
-/// One line of an access control list: what one role has given another.
+/// An entry of an access control list: the privileges that one role has granted to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessEntry {
-    /// Who has them; `None`: PUBLIC, everybody.
+    /// The role that holds the privileges. `None` means PUBLIC.
     pub grantee: Option<String>,
-    /// Who has given them.
+    /// The role that granted the privileges.
     pub grantor: String,
-    /// What.
+    /// The granted privileges.
     pub privileges: Privileges,
-    /// Those of them that the grantee may give on (WITH GRANT OPTION).
+    /// The subset of `privileges` that was granted WITH GRANT OPTION.
     #[serde(default)]
     pub grantable: Privileges,
 }
 
-/// A membership.
+/// A role's membership in another role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// Who has given it.
+    /// The role that granted the membership.
     pub grantor: String,
-    /// WITH ADMIN OPTION: may give it on.
+    /// True if the member can grant the membership to others (WITH ADMIN OPTION).
     #[serde(default)]
     pub admin: bool,
 }
 
-/// Owners, privileges and memberships: what a catalog keeps of them.
+/// The catalog's record of owners, privileges and role memberships.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AccessControl {
-    /// Owners of relations other than [`BOOTSTRAP_ROLE`]; a column's sequence belongs to the owner of its table.
+    /// The owners of relations not owned by [`BOOTSTRAP_ROLE`]. A sequence owned by a column belongs to the table's
+    /// owner.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub owners: BTreeMap<RelationId, String>,
-    /// Access control lists of relations that are not the default one.
+    /// The access control lists of relations that do not use the default list.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lists: BTreeMap<RelationId, Vec<AccessEntry>>,
-    /// That of the schema `public`.
+    /// The access control list of the schema `public`, unless it uses the default list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema: Option<Vec<AccessEntry>>,
-    /// Members of roles: by role, then by member.
+    /// Role memberships, keyed by role and then by member.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub members: BTreeMap<String, BTreeMap<String, Membership>>,
 }
 
 impl AccessControl {
-    /// Whether there is nothing to keep.
+    /// Returns true if no owners, privileges or memberships are recorded.
     pub fn is_empty(&self) -> bool {
         *self == AccessControl::default()
     }
 }
 
 impl Catalog {
-    /// Whether anybody can log in with a password. Without one, that is possible from the same machine only.
+    /// Returns true if at least one role can log in with a password. Otherwise only local connections can log in.
     pub fn has_password(&self) -> bool {
         self.roles.values().any(|role| role.login && role.password.is_some())
     }
 
-    /// Whether a role may do anything.
+    /// Returns true if `role` is a superuser.
     pub fn is_superuser(&self, role: &str) -> bool {
         self.roles.get(role).is_some_and(|r| r.superuser)
     }
 
-    /// Whether a role may do what concerns the cluster as a whole.
+    /// Returns true if `role` may administer the cluster.
     pub fn is_administrator(&self, role: &str) -> bool {
         self.is_superuser(role) || (self.roles.contains_key(ADMINISTRATORS) && self.acts_for(role, ADMINISTRATORS))
     }
 
-    /// Whether a role is, or may become with SET ROLE, one that [`Catalog::is_administrator`] speaks of. CREATEROLE does not reach it:
-    /// whoever may set its password, or become its member, would be one as well.
+    /// Returns true if `role` satisfies [`Catalog::is_administrator`], or can switch to a role that does with
+    /// `SET ROLE`.
+    ///
+    /// CREATEROLE does not allow managing such a role, because setting its password or joining it would escalate
+    /// privileges.
     pub fn may_become_administrator(&self, role: &str) -> bool {
         self.reached(role, |_| true).into_iter().any(|other| other == ADMINISTRATORS || self.is_superuser(other))
     }
 
-    /// The owner of a table, view, sequence or endpoint.
+    /// Returns the owner of a table, view, sequence or endpoint.
     pub fn owner_of(&self, relation: RelationId) -> &str {
         let relation = match self.sequences.get(&relation).and_then(|s| s.owned_by) {
             Some((table, _)) => table,
@@ -273,7 +282,8 @@ impl Catalog {
         self.access.owners.get(&relation).map_or(BOOTSTRAP_ROLE, String::as_str)
     }
 
-    /// The relation of that name (of a declared fragment or an index: its table) whose owner and privileges decide.
+    /// Returns the relation whose owner and privileges control access to `name`. For a declared fragment or an index,
+    /// this is its table.
     pub fn secured_relation(&self, name: &str) -> Option<RelationId> {
         self.names.get(name).map(|object| match object {
             NamedObject::Table(id)
@@ -285,7 +295,7 @@ impl Catalog {
         })
     }
 
-    /// Whether there is a table, view, sequence or endpoint of that id.
+    /// Returns true if a table, view, sequence or endpoint with this ID exists.
     pub fn has_relation(&self, id: RelationId) -> bool {
         self.tables.contains_key(&id)
             || self.views.contains_key(&id)
@@ -293,7 +303,7 @@ impl Catalog {
             || self.endpoints.contains_key(&id)
     }
 
-    /// Its owner.
+    /// Returns the owner of `object`.
     pub fn owner(&self, object: Securable) -> &str {
         match object {
             Securable::Relation(id) => self.owner_of(id),
@@ -301,7 +311,7 @@ impl Catalog {
         }
     }
 
-    /// What there is to be given on it.
+    /// Returns all privileges that can be granted on `object`.
     pub fn privileges_on(&self, object: Securable) -> Privileges {
         match object {
             Securable::Relation(id) if self.sequences.contains_key(&id) => Privileges::SEQUENCE,
@@ -311,7 +321,7 @@ impl Catalog {
         }
     }
 
-    /// Its access control list as it was written down; `None`: the default one.
+    /// Returns the stored access control list of `object`, or `None` if it uses the default list.
     pub fn stored_list(&self, object: Securable) -> Option<&Vec<AccessEntry>> {
         match object {
             Securable::Relation(id) => self.access.lists.get(&id),
@@ -319,7 +329,8 @@ impl Catalog {
         }
     }
 
-    /// Its access control list. By default the owner has everything, and everybody may use the schema.
+    /// Returns the effective access control list of `object`. By default the owner has all privileges, and PUBLIC has
+    /// USAGE on the schema.
     pub fn list_of(&self, object: Securable) -> Vec<AccessEntry> {
         if let Some(list) = self.stored_list(object) {
             return list.clone();
@@ -338,28 +349,29 @@ impl Catalog {
         list
     }
 
-    /// The roles whose privileges a role has: itself, and those that it is a member of, as far as INHERIT reaches.
+    /// Returns the roles whose privileges `role` has: the role itself and those that it belongs to through INHERIT.
     pub fn acting_roles(&self, role: &str) -> BTreeSet<&str> {
         self.reached(role, |through| self.roles.get(through).is_some_and(|r| r.inherit))
     }
 
-    /// Whether a role has the privileges of another.
+    /// Returns true if `role` has the privileges of `other`.
     pub fn acts_for(&self, role: &str, other: &str) -> bool {
         role == other || self.is_superuser(role) || self.acting_roles(role).contains(other)
     }
 
-    /// Whether a role may become another with SET ROLE.
+    /// Returns true if `role` can switch to `other` with `SET ROLE`.
     pub fn is_member(&self, role: &str, other: &str) -> bool {
         role == other || self.is_superuser(role) || self.reached(role, |_| true).contains(other)
     }
 
-    /// Whether a role may give membership in another: a superuser, or whoever has it WITH ADMIN OPTION.
+    /// Returns true if `role` can grant membership in `other`. This requires superuser status or the ADMIN OPTION.
     pub fn may_give_membership(&self, role: &str, other: &str) -> bool {
         let admin = |member: &str| self.access.members.get(other).and_then(|m| m.get(member)).is_some_and(|m| m.admin);
         self.is_superuser(role) || self.reached(role, |_| true).into_iter().any(admin)
     }
 
-    /// The roles reached from one, itself among them, through memberships of those that `through` lets pass.
+    /// Returns `role` and all roles that it belongs to, directly or indirectly. A role's memberships are followed only
+    /// if `through` returns true for it.
     pub(super) fn reached(&self, role: &str, through: impl Fn(&str) -> bool) -> BTreeSet<&str> {
         let mut found = BTreeSet::new();
         let Some((role, _)) = self.roles.get_key_value(role) else { return found };
@@ -378,7 +390,7 @@ impl Catalog {
         found
     }
 
-    /// What a role may do with an object.
+    /// Returns the privileges that `role` has on `object`.
     pub fn privileges_of(&self, role: &str, object: Securable) -> Privileges {
         if self.is_superuser(role) {
             return self.privileges_on(object);
@@ -394,8 +406,11 @@ impl Catalog {
         }
     }
 
-    /// Who gives privileges when a role does, and which it may give: PostgreSQL's `select_best_grantor`. The owner's own are given in
-    /// the owner's name; otherwise it is the role, among those that it acts for, that may give the most of what is wanted.
+    /// Returns the grantor to record when `role` grants privileges, and the privileges that this grantor can grant.
+    /// Corresponds to PostgreSQL's `select_best_grantor`.
+    ///
+    /// If `role` has the owner's privileges, the grantor is the owner. Otherwise it is whichever of `role` and its
+    /// inherited roles can grant the most of `wanted`.
     pub fn grantor_for(&self, role: &str, object: Securable, wanted: Privileges) -> (String, Privileges) {
         let owner = self.owner(object);
         if self.acts_for(role, owner) {

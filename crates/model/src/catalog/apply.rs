@@ -1,9 +1,13 @@
-//! Applying a command to a catalog: the rules of DDL.
+//! Applies DDL commands to a catalog.
 //!
-//! Invariants: [`Catalog::apply`] is a pure function of the catalog and the command, so every node that applies the same commands
-//! holds the same catalog, ids included; a refused command changes nothing; everything that can grow has a bound ([`limits`]).
-//! What PostgreSQL refuses is refused with PostgreSQL's SQLSTATE and words; what fragmentation adds (foreign keys that would reach
-//! across fragments, tables derived from others) is refused with the reason and what to do instead.
+//! Invariants:
+//! - [`Catalog::apply`] is a pure function of the catalog and the command. Nodes that apply the same commands have
+//!   identical catalogs, including IDs.
+//! - A rejected command changes nothing.
+//! - Every collection that can grow has a size limit (see [`limits`]).
+//! - DDL that PostgreSQL rejects fails with PostgreSQL's SQLSTATE and message. Restrictions that come from
+//!   fragmentation, such as those on cross-fragment foreign keys and derived tables, are reported with a reason and an
+//!   alternative.
 
 mod adopt;
 mod alter;
@@ -41,10 +45,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl Catalog {
-    /// The catalog after `command`, or why it cannot be.
+    /// Applies `command` and returns the resulting catalog.
     ///
     /// # Errors
-    /// The SQLSTATEs that PostgreSQL gives for the same DDL; the catalog is unchanged.
+    /// Fails with the SQLSTATE that PostgreSQL reports for the same DDL. The catalog is unchanged.
     pub fn apply(&self, command: &CatalogCommand) -> Result<Catalog> {
         let mut next = self.clone();
         next.change(command)?;
@@ -151,7 +155,7 @@ impl Catalog {
         };
         if let Some(other) = self.service_of(engine).filter(|_| engine != SiteEngine::Kafka) {
             return Err(Error::unsupported(format!("a second site for {kept} is not supported"))
-                .detail(format!("There is \"{}\".", other.name)));
+                .detail(format!("Site \"{}\" already uses this engine.", other.name)));
         }
         self.services.insert(name.into(), site);
         Ok(())
@@ -162,15 +166,12 @@ impl Catalog {
             Some(site) => site,
             None => {
                 let id = self.site_named(name)?;
-                self.sites.get_mut(&id).ok_or_else(|| Error::internal(format!("there is no site {id}")))?
+                self.sites.get_mut(&id).ok_or_else(|| Error::internal(format!("site {id} does not exist")))?
             }
         };
         if site.engine == SiteEngine::Embedded {
-            return Err(Error::new(
-                ErrorKind::InvalidParameterValue,
-                "an embedded site has no options that can change",
-            )
-            .hint("Its rows lie where it is. MOVE FRAGMENT … TO … takes them to another site."));
+            return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot change the options of an embedded site")
+                .hint("Use MOVE FRAGMENT … TO … to move its rows to another site."));
         }
         let site = Arc::make_mut(site);
         for change in changes {
@@ -181,7 +182,7 @@ impl Catalog {
             if site.engine == SiteEngine::S3 && option == "prefix" {
                 return Err(Error::new(
                     ErrorKind::InvalidParameterValue,
-                    "the option \"prefix\" cannot change: objects are found by it",
+                    "cannot change option \"prefix\" because it determines the location of stored objects",
                 ));
             }
             match (change, site.options.contains_key(option)) {
@@ -190,7 +191,7 @@ impl Catalog {
                         ErrorKind::DuplicateObject,
                         format!("option \"{option}\" provided more than once"),
                     )
-                    .hint(format!("OPTIONS (SET {option} '…') changes it.")));
+                    .hint(format!("Use OPTIONS (SET {option} '…') to change it.")));
                 }
                 (OptionChange::Set(..) | OptionChange::Drop(_), false) => {
                     return Err(Error::new(ErrorKind::UndefinedObject, format!("option \"{option}\" not found")));
@@ -221,7 +222,7 @@ impl Catalog {
         if !users.is_empty() {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
-                format!("cannot drop site \"{name}\" because fragments live there"),
+                format!("cannot drop site \"{name}\" because it stores fragments"),
             )
             .detail(dependencies::listed(&users))
             .hint("Drop these tables or fragments first."));
@@ -276,7 +277,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// The relation of that name, which a stored statement reads.
+    /// Resolves the name of a relation that a stored statement reads.
     fn relation_read(&self, name: &str) -> Result<RelationId> {
         match self.names.get(name) {
             Some(
@@ -286,9 +287,9 @@ impl Catalog {
         }
     }
 
-    /// Whether the view `from` reads `target`, directly or through other views.
+    /// Returns true if the view `from` reads `target`, directly or through other views.
     fn view_reads(&self, from: RelationId, target: RelationId) -> bool {
-        // Views never form a cycle (checked when they are made), so this ends.
+        // The recursion terminates because `create_view` rejects cycles.
         self.views.get(&from).is_some_and(|v| v.depends_on.iter().any(|d| *d == target || self.view_reads(*d, target)))
     }
 
@@ -329,8 +330,8 @@ impl Catalog {
         let id = match self.names.get(relation) {
             Some(NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id)) => *id,
             Some(_) => {
-                return Err(Error::unsupported(format!("comments on \"{relation}\" are not stored"))
-                    .hint("Tables, their columns, views and sequences have comments."));
+                return Err(Error::unsupported(format!("comments on \"{relation}\" are not supported"))
+                    .hint("Only tables, table columns, views and sequences can have comments."));
             }
             None => return Err(names::no_relation(relation)),
         };
@@ -338,8 +339,8 @@ impl Catalog {
             None => 0,
             Some(column) => {
                 let table = self.tables.get(&id).ok_or_else(|| {
-                    Error::unsupported(format!("comments on columns of \"{relation}\" are not stored"))
-                        .hint("Columns of tables have comments.")
+                    Error::unsupported(format!("comments on columns of \"{relation}\" are not supported"))
+                        .hint("Only columns of tables can have comments.")
                 })?;
                 let column = table.columns.iter().find(|c| c.name == column && !c.hidden).ok_or_else(|| {
                     Error::new(
@@ -358,7 +359,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Comments go with what they are about.
+    /// Removes the comments of dropped relations and columns.
     fn forget_comments(&mut self) {
         let Catalog { comments, tables, views, sequences, .. } = self;
         comments.retain(|id, parts| {
@@ -372,7 +373,8 @@ impl Catalog {
     }
 }
 
-/// What an engine's options have to hold, as far as it can be told without opening the site: whoever does that checks the rest.
+/// Validates the options of a site as far as possible without connecting to it. The remaining checks run when the site
+/// is opened.
 fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Result<()> {
     match engine {
         SiteEngine::Embedded => {
@@ -382,22 +384,24 @@ fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Resu
                         ErrorKind::InvalidParameterValue,
                         format!("unrecognized site option \"{option}\""),
                     )
-                    .detail("Sites of the engine embedded take the option node alone: the node of the cluster at which they are."));
+                    .detail(
+                        "The only option of an embedded site is \"node\", which names the cluster node that hosts it.",
+                    ));
                 }
                 if value.parse::<u16>().is_err() {
-                    return Err(Error::new(ErrorKind::InvalidParameterValue, format!("\"{value}\" is no node"))
-                        .hint("SELECT node FROM atoll.nodes shows those that there are."));
+                    return Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid node ID \"{value}\""))
+                        .hint("Use SELECT node FROM atoll.nodes to list the nodes."));
                 }
             }
         }
-        // Whoever opens the site checks the rest.
+        // The other options are validated when the site is opened.
         SiteEngine::Postgres | SiteEngine::Mysql => {
             if !options.contains_key("url") {
                 return Err(Error::new(
                     ErrorKind::InvalidParameterValue,
-                    format!("a site of the engine {} needs the option \"url\"", engine.name()),
+                    format!("option \"url\" is required for engine {}", engine.name()),
                 )
-                .hint(format!("OPTIONS (url '{}://user:password@host/database')", engine.name())));
+                .hint(format!("Specify OPTIONS (url '{}://user:password@host/database').", engine.name())));
             }
         }
         SiteEngine::Quorum => drop(super::GroupOptions::of(options)?),
@@ -408,7 +412,7 @@ fn check_options(engine: SiteEngine, options: &BTreeMap<String, String>) -> Resu
     Ok(())
 }
 
-/// An S3 site has either keys or the address of an instance metadata service.
+/// Validates the options of an S3 site, which needs either access keys or the address of an instance metadata service.
 fn check_s3_options(options: &BTreeMap<String, String>) -> Result<()> {
     let example = "url 'https://host/bucket', access_key '…', secret_key '…'";
     let optional = ["session_token", "metadata_endpoint", "region", "url_style", "timeout"];
@@ -439,11 +443,11 @@ fn check_names(
     let (engine, known) = (engine.name(), [needed, optional].concat());
     if let Some(option) = options.keys().find(|option| !known.contains(&option.as_str())) {
         return Err(invalid(format!("unrecognized site option \"{option}\""))
-            .detail(format!("Sites of the engine {engine} take the options {}.", known.join(", "))));
+            .detail(format!("Valid options for engine {engine} are: {}.", known.join(", "))));
     }
     match needed.iter().find(|option| !options.contains_key(**option)) {
-        Some(option) => Err(invalid(format!("a site of the engine {engine} needs the option \"{option}\""))
-            .hint(format!("OPTIONS ({example})"))),
+        Some(option) => Err(invalid(format!("option \"{option}\" is required for engine {engine}"))
+            .hint(format!("Specify OPTIONS ({example})."))),
         None => Ok(()),
     }
 }

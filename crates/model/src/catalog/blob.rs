@@ -1,21 +1,22 @@
-//! Blobs: texts, pictures, films, which are too large for a row.
+//! Blobs: documents, images, videos and other content that is too large for a row.
 //!
-//! Invariant: a blob's id is the digest of its bytes, so it never changes; its row is written after its object and removed before it, so what has a row has its bytes.
+//! Invariants: a blob's ID is the digest of its content, so a blob is immutable. Its row is written after its object
+//! and deleted before it, so every blob that has a row also has its content.
 
-/// The table of blobs: its key is what other tables refer to.
+/// The name of the blob metadata table. Other tables reference blobs by its primary key.
 pub const BLOBS: &str = "atoll.blobs";
 
-/// A blob, as its row says.
+/// The metadata of a blob, as stored in its row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Blob {
-    /// The SHA-256 of its bytes, in hexadecimal.
+    /// The SHA-256 digest of the content, in hexadecimal.
     pub id: String,
-    /// How many bytes it has.
+    /// The size in bytes.
     pub bytes: u64,
-    /// What they are, as HTTP says it: `image/png`.
+    /// The HTTP media type, such as `image/png`.
     pub media_type: String,
-    /// The name of the object that holds them.
+    /// The name of the object that holds the content.
     pub object: String,
-    /// The site of that object; `None`: a file of this process.
+    /// The site that stores the object, or `None` for a local file.
     pub site: Option<String>,
 }

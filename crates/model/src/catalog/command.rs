@@ -1,6 +1,8 @@
-//! Changes to the catalog, as data: what DDL binds to, what a single node logs and a cluster replicates.
+//! Catalog commands. DDL statements are bound to these commands, which a standalone server logs and a cluster
+//! replicates.
 //!
-//! Invariant: a command names objects by name and carries no ids; [`super::Catalog::apply`] hands those out, deterministically.
+//! Invariant: a command refers to objects by name and carries no IDs. [`super::Catalog::apply`] assigns IDs
+//! deterministically.
 
 mod definitions;
 
@@ -13,33 +15,34 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// One change.
+/// A change to the catalog.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CatalogCommand {
     /// CREATE SITE
     CreateSite {
-        /// Its name.
+        /// The site's name.
         name: String,
-        /// Its engine.
+        /// The site's engine.
         engine: SiteEngine,
-        /// Its options.
+        /// The site's options.
         options: BTreeMap<String, String>,
     },
-    /// ALTER SITE. Whoever applies it has tried the options that come of it.
+    /// ALTER SITE. The caller must have tested the resulting options.
     AlterSite {
-        /// Its name.
+        /// The site's name.
         name: String,
-        /// What becomes of its options.
+        /// The changes to its options.
         changes: Vec<OptionChange>,
     },
-    /// DROP SITE: refused while fragments live there.
+    /// DROP SITE. Fails if the site stores any fragments.
     DropSite {
-        /// Its name.
+        /// The site's name.
         name: String,
     },
     /// CREATE TABLE (with its fragments, unless they are declared later by `PARTITION OF`).
     CreateTable(Box<NewTable>),
-    /// CREATE TABLE … PARTITION OF: adds a declared fragment (and the corresponding one to every table derived from it).
+    /// CREATE TABLE … PARTITION OF: adds a declared fragment (and the corresponding one to every table derived from
+    /// it).
     CreateFragment {
         /// The partitioned table.
         table: String,
@@ -53,77 +56,80 @@ pub enum CatalogCommand {
     },
     /// DROP TABLE
     DropTable {
-        /// Its name.
+        /// The table's name.
         name: String,
-        /// Drops views and foreign keys that depend on it as well.
+        /// True if dependent views and foreign keys are dropped too.
         cascade: bool,
     },
-    /// TRUNCATE: every fragment of the tables gets a new id, and so is empty.
+    /// TRUNCATE. Empties the tables by assigning a new ID to each fragment.
     Truncate {
         /// The tables.
         tables: Vec<String>,
-        /// Starts the owned sequences anew (as new sequences, in the store's eyes).
+        /// True if owned sequences are restarted, which gives them new IDs.
         restart_identity: bool,
     },
     /// ALTER TABLE
     AlterTable {
-        /// Its name.
+        /// The table's name.
         table: String,
-        /// What changes.
+        /// The change to apply.
         change: TableChange,
     },
-    /// CREATE INDEX. The rows' entries are built by whoever applies it, before it becomes visible.
+    /// CREATE INDEX. The caller must build the index entries before the index becomes visible.
     CreateIndex {
         /// The table.
         table: String,
         /// The index.
         index: NewIndex,
     },
-    /// MOVE FRAGMENT: begins a copy at another site, of the fragment and of those that correspond to it in co-located tables.
+    /// MOVE FRAGMENT. Starts a new replica on another site, for the fragment and the corresponding fragments of
+    /// co-located tables.
     BeginMove {
         /// The table.
         table: String,
         /// The fragment.
         fragment: String,
-        /// The site of the copy that is moved; `None`: the only one.
+        /// The source site. May be `None` if the fragment has only one replica.
         from: Option<String>,
-        /// Where it goes.
+        /// The target site.
         to: String,
     },
-    /// CANCEL MOVE: drops the copies that were begun.
+    /// CANCEL MOVE. Drops the replicas that the move has started.
     CancelMove {
         /// The table.
         table: String,
         /// The fragment.
         fragment: String,
     },
-    /// Copies that are being built serve from now on. Whoever issues it has made sure that they have all rows.
+    /// Promotes joining replicas to serving replicas. The caller must have completed their backfill.
     PromoteCopy {
         /// The table.
         table: String,
-        /// The fragment, with which those go that correspond to it.
+        /// The fragment, together with the corresponding ones of co-located tables.
         fragment: String,
-        /// The site of the copies.
+        /// The site of the replicas.
         site: String,
     },
-    /// Sets copies at a site aside, as it is down: those that are being built, and those of tables that allow it and have another one.
+    /// Marks replicas on an unavailable site stale. Applies to joining replicas, and to serving replicas if the table
+    /// allows it and another serving replica exists.
     SetBehind {
         /// The site.
         site: String,
-        /// It will not come back, so no table is asked whether it allows it.
+        /// True if the site is permanently lost. The tables' `on_replica_down` setting is then ignored.
         lost: bool,
     },
-    /// The copies at a site that were set aside are built again.
+    /// Starts catch-up for the stale replicas on a site.
     Rejoin {
         /// The site.
         site: String,
     },
-    /// A site has lost committed writes. Its replicas become stale, and fragments without another one become lost.
+    /// Records that a site has lost committed writes. Its replicas become stale, and fragments with no other replica
+    /// become lost.
     LoseSite {
         /// The site.
         site: String,
     },
-    /// REBUILD FRAGMENT: a serving replica becomes stale, and catches up from the others.
+    /// REBUILD FRAGMENT. Marks a serving replica stale so that it catches up from the others.
     RebuildCopy {
         /// The table.
         table: String,
@@ -132,7 +138,7 @@ pub enum CatalogCommand {
         /// The site of the replica.
         site: String,
     },
-    /// ACCEPT DATA LOSS: a lost fragment serves again, with the rows of one replica.
+    /// ACCEPT DATA LOSS. Returns a lost fragment to service with the rows of one replica.
     AcceptLoss {
         /// The table.
         table: String,
@@ -141,127 +147,127 @@ pub enum CatalogCommand {
         /// The site of the replica that is kept.
         site: String,
     },
-    /// A step of a split, of a merge, or of salting a key.
+    /// A step of a repartition: a split, a merge, or salting a key.
     Succession {
-        /// The table that those which lie with it are derived from.
+        /// The root table of the co-located group.
         table: String,
         /// The step.
         step: SuccessionStep,
     },
     /// DROP INDEX
     DropIndex {
-        /// Its name.
+        /// The index's name.
         name: String,
     },
     /// CREATE VIEW
     CreateView {
-        /// Its name.
+        /// The view's name.
         name: String,
-        /// Names of its columns, or empty.
+        /// The explicit column names, or empty if none were specified.
         columns: Vec<String>,
-        /// Its query.
+        /// The defining query.
         query: String,
-        /// Names of the relations that it reads.
+        /// The names of the relations that the query reads.
         depends_on: Vec<String>,
         /// OR REPLACE
         replace: bool,
     },
     /// DROP VIEW
     DropView {
-        /// Its name.
+        /// The view's name.
         name: String,
-        /// Drops dependent views as well.
+        /// True if dependent views are dropped too.
         cascade: bool,
     },
     /// CREATE SEQUENCE
     CreateSequence(NewSequence),
     /// DROP SEQUENCE
     DropSequence {
-        /// Its name.
+        /// The sequence's name.
         name: String,
     },
-    /// Makes the table of blobs, unless there is one.
+    /// Creates the blob metadata table, unless it exists.
     CreateBlobs,
     /// Creates the table of stored responses to requests with an `Idempotency-Key`, unless it exists.
     CreateAnswers,
     /// CREATE ENDPOINT
     CreateEndpoint {
-        /// What was said of it.
+        /// The endpoint's definition.
         definition: Box<EndpointDefinition>,
-        /// Names of the relations that its statements name.
+        /// The names of the relations that its statements reference.
         depends_on: Vec<String>,
         /// OR REPLACE
         replace: bool,
     },
     /// DROP ENDPOINT
     DropEndpoint {
-        /// Its name.
+        /// The endpoint's name.
         name: String,
     },
     /// CREATE TOPIC
     CreateTopic {
-        /// Its table, with the columns that every topic has.
+        /// The underlying table, including the standard topic columns.
         table: Box<NewTable>,
-        /// For how many seconds events are kept at least.
+        /// The minimum time for which events are retained, in seconds.
         retention: Option<u64>,
-        /// Where its events are, if not in its table.
+        /// The broker that stores the events, or `None` if the table stores them.
         broker: Option<Box<super::BrokerTopic>>,
     },
-    /// CREATE MATERIALIZED VIEW. Whoever applies it brings its rows, if it has a time.
+    /// CREATE MATERIALIZED VIEW. If `as_of` is set, the caller must insert the rows.
     CreateMaterialized {
-        /// Its table.
+        /// The underlying table.
         table: Box<NewTable>,
-        /// Its query.
+        /// The defining query.
         query: String,
         /// Names of the relations that the query reads.
         depends_on: Vec<String>,
-        /// After how many seconds it is refreshed.
+        /// The automatic refresh interval, in seconds.
         refresh: Option<u64>,
-        /// When its query was run.
+        /// The time at which the query was run.
         as_of: Option<i64>,
         /// The settings of the creating session.
         settings: Option<super::RefreshSettings>,
     },
-    /// REFRESH MATERIALIZED VIEW: empties it. Whoever applies it brings its new rows, if it has a time.
+    /// REFRESH MATERIALIZED VIEW. Truncates the view. If `as_of` is set, the caller must insert the new rows.
     Refresh {
-        /// Its name.
+        /// The view's name.
         name: String,
-        /// When its query was run.
+        /// The time at which the query was run.
         as_of: Option<i64>,
     },
     /// ALTER TOPIC … SET (unknown_fields = …)
     SetUnknownFields {
-        /// Its name.
+        /// The topic's name.
         topic: String,
-        /// Whether a broker's record may have them.
+        /// True if unknown fields in broker records are ignored.
         ignored: bool,
     },
     /// ALTER MATERIALIZED VIEW … SET (refresh = …)
     SetRefresh {
-        /// Its name.
+        /// The view's name.
         name: String,
-        /// After how many seconds it is refreshed.
+        /// The automatic refresh interval, in seconds.
         refresh: Option<u64>,
     },
     /// ALTER TOPIC … SET (retention = …)
     SetRetention {
         /// The topic.
         topic: String,
-        /// For how many seconds events are kept at least.
+        /// The minimum time for which events are retained, in seconds.
         retention: Option<u64>,
     },
-    /// CREATE CONSUMER. Whoever applies it lets the events wait that are there already.
+    /// CREATE CONSUMER. The caller must enqueue the topic's existing events for the consumer.
     CreateConsumer {
-        /// What was said of it.
+        /// The consumer's definition.
         definition: Box<ConsumerDefinition>,
-        /// Names of the relations that its statements name.
+        /// The names of the relations that its statements reference.
         depends_on: Vec<String>,
-        /// OR REPLACE: the events that wait go on waiting.
+        /// OR REPLACE. Pending events are preserved.
         replace: bool,
     },
     /// DROP CONSUMER
     DropConsumer {
-        /// Its name.
+        /// The consumer's name.
         name: String,
     },
     /// COMMENT ON a table, view or sequence, or a table's column.
@@ -275,86 +281,87 @@ pub enum CatalogCommand {
     },
     /// CREATE ROLE / CREATE USER
     CreateRole {
-        /// Its name.
+        /// The role's name.
         name: String,
-        /// Its attributes; what is not said is not so, but for INHERIT.
+        /// The role's attributes. Unspecified ones default to off, except for INHERIT.
         attributes: RoleChange,
     },
     /// ALTER ROLE
     AlterRole {
-        /// Its name.
+        /// The role's name.
         name: String,
-        /// What changes.
+        /// The attributes to change.
         attributes: RoleChange,
     },
-    /// DROP ROLE: refused while it owns relations or has privileges.
+    /// DROP ROLE. Fails if the role owns relations or has privileges.
     DropRole {
-        /// Its name.
+        /// The role's name.
         name: String,
     },
     /// GRANT role TO role
     GrantRole {
         /// The role.
         role: String,
-        /// Who becomes its member.
+        /// The new member.
         member: String,
         /// WITH ADMIN OPTION
         admin: bool,
-        /// Who gives it.
+        /// The role that grants the membership.
         grantor: String,
     },
     /// REVOKE role FROM role
     RevokeRole {
         /// The role.
         role: String,
-        /// Its member.
+        /// The member.
         member: String,
-        /// ADMIN OPTION FOR: the member stays one.
+        /// ADMIN OPTION FOR. Revokes only the admin option, not the membership.
         admin_only: bool,
     },
-    /// GRANT privileges. Whoever issues it has made sure that the grantor may.
+    /// GRANT privileges. The caller must have checked that the grantor is authorized.
     Grant(Grant),
-    /// REVOKE privileges that the grantor has given.
+    /// REVOKE privileges that the grantor has granted.
     Revoke {
-        /// What is taken back; `grantable`: GRANT OPTION FOR, the right to give it on alone.
+        /// The grant to revoke. If `grantable` is set, only the grant option is revoked (GRANT OPTION FOR).
         from: Grant,
-        /// CASCADE: what the grantees have given on goes as well.
+        /// CASCADE. Also revokes the privileges that the grantees have granted to others.
         cascade: bool,
     },
-    /// ALTER TABLE … OWNER TO, of any relation; also how a new one gets its owner.
+    /// ALTER … OWNER TO, for any kind of relation. Also used to set the owner of a new relation.
     SetOwner {
         /// The relation.
         relation: String,
-        /// The role.
+        /// The new owner.
         owner: String,
     },
-    /// A relation gets the owner and the privileges of another, whose place it takes.
+    /// Copies the owner and privileges of a relation to its replacement.
     TakeAccess {
-        /// The relation.
+        /// The replacement.
         relation: String,
-        /// Whose.
+        /// The relation to copy from.
         from: String,
     },
-    /// A table takes the name, the sequences and the views of another, which is dropped.
+    /// Replaces one table with another. The replacement takes over the name, sequences and dependent views of the old
+    /// table, which is dropped.
     ReplaceTable {
-        /// The table.
+        /// The replacement table.
         table: String,
-        /// Whose.
+        /// The table to replace.
         from: String,
     },
     /// REASSIGN OWNED
     ReassignOwned {
-        /// The owner so far.
+        /// The current owner.
         from: String,
-        /// The owner from now on.
+        /// The new owner.
         to: String,
     },
-    /// DROP OWNED of a role that owns nothing: takes all its privileges back, and what it has given on.
+    /// DROP OWNED, for a role that owns nothing. Revokes all of its privileges and those that it has granted to others.
     RevokeAll {
         /// The role.
         role: String,
     },
-    /// ALTER SEQUENCE … RESTART: gives the sequence a new id, and with it a new counter. A rollback returns to the old
+    /// ALTER SEQUENCE … RESTART. Assigns the sequence a new ID and therefore a new counter. A rollback restores the old
     /// counter.
     RestartSequence {
         /// The sequence's name.
@@ -362,29 +369,29 @@ pub enum CatalogCommand {
     },
 }
 
-/// Privileges on an object, given or taken back.
+/// Privileges to grant or revoke on an object.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Grant {
-    /// A relation's name; `None`: the schema `public`.
+    /// The relation's name, or `None` for the schema `public`.
     pub relation: Option<String>,
     /// The privileges.
     pub privileges: Privileges,
-    /// Who gets them; `None`: PUBLIC.
+    /// The grantees. `None` means PUBLIC.
     pub grantees: Vec<Option<String>>,
-    /// Who gives them.
+    /// The granting role.
     pub grantor: String,
     /// WITH GRANT OPTION
     pub grantable: bool,
 }
 
-/// What becomes of one option. Values may be passwords, so they are not shown.
+/// A change to one site option. `Debug` omits the values because they may be passwords.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OptionChange {
-    /// A new option.
+    /// Adds an option.
     Add(String, String),
-    /// Another value of one that is there.
+    /// Changes the value of an existing option.
     Set(String, String),
-    /// One that goes.
+    /// Removes an option.
     Drop(String),
 }
 

@@ -1,8 +1,11 @@
-//! Endpoints: statements that are run by HTTP requests.
+//! Endpoints: SQL statements that are executed by HTTP requests.
 //!
-//! Invariants: an endpoint's name is its method and path, which shares the name space of relations, as its owner and privileges are kept like theirs; no two
-//! endpoints fit the same requests equally well. A request under `/data` or `/cluster` reaches an endpoint only while
-//! an administrator owns it. This is checked for each request, because owners and their memberships change.
+//! Invariants:
+//! - An endpoint's name is its method and path. Endpoints share the namespace of relations, because their owners and
+//!   privileges are stored in the same way.
+//! - No two endpoints match the same requests with equal priority.
+//! - A request under `/data` or `/cluster` reaches an endpoint only while an administrator owns it. This is checked for
+//!   each request, because owners and their memberships can change.
 
 use super::{Catalog, NamedObject};
 use crate::{Error, ErrorKind, RelationId, Result, SqlType};
@@ -15,13 +18,14 @@ use std::sync::Arc;
 /// creates it. It is never dropped, so a recreated endpoint still finds its responses.
 pub const ANSWERS: &str = "atoll.answers";
 
-/// Longest path, in bytes.
+/// The maximum length of a path, in bytes.
 const MAX_PATH: usize = 1024;
 
-/// Longest text of an endpoint's statements, in bytes: the catalog is held in memory as a whole.
+/// The maximum length of an endpoint's SQL text, in bytes. The limit exists because the whole catalog is held in
+/// memory.
 const MAX_BODY: usize = 1 << 20;
 
-/// First parts of paths at which Atoll itself answers.
+/// First path segments that are reserved for built-in routes.
 pub const OWN_PATHS: [&str; 12] = [
     "console",
     "query",
@@ -40,32 +44,32 @@ pub const OWN_PATHS: [&str; 12] = [
 /// First path segments of the built-in routes that an administrator's endpoint may shadow.
 const SHADOWABLE_PREFIXES: [&str; 2] = ["data", "cluster"];
 
-/// Whether a path, given as its decoded segments, is under one of [`SHADOWABLE_PREFIXES`].
+/// Returns true if a path, given as its decoded segments, is under one of [`SHADOWABLE_PREFIXES`].
 fn is_shadowable(segments: &[&str]) -> bool {
     matches!(segments, [first, _, ..] if SHADOWABLE_PREFIXES.contains(first))
 }
 
-/// What a request wants to do, in HTTP's words.
+/// An HTTP request method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Method {
-    /// Looks, and changes nothing.
+    /// `GET`. Read-only.
     Get,
-    /// Adds something.
+    /// `POST`
     Post,
-    /// Puts something in the place of what is there.
+    /// `PUT`
     Put,
-    /// Changes a part.
+    /// `PATCH`
     Patch,
-    /// Removes something.
+    /// `DELETE`
     Delete,
 }
 
 impl Method {
-    /// All.
+    /// All supported methods.
     pub const ALL: [Method; 5] = [Method::Get, Method::Post, Method::Put, Method::Patch, Method::Delete];
 
-    /// Its name in HTTP.
+    /// Returns the method's HTTP name.
     pub fn name(self) -> &'static str {
         match self {
             Method::Get => "GET",
@@ -89,68 +93,68 @@ impl FromStr for Method {
     fn from_str(name: &str) -> Result<Method> {
         let known = Method::ALL.into_iter().find(|method| method.name().eq_ignore_ascii_case(name));
         known.ok_or_else(|| {
-            Error::new(ErrorKind::Syntax, format!("\"{name}\" is no method of an endpoint"))
-                .hint("Methods: GET, POST, PUT, PATCH, DELETE.")
+            Error::new(ErrorKind::Syntax, format!("invalid endpoint method \"{name}\""))
+                .hint("Valid methods are GET, POST, PUT, PATCH and DELETE.")
         })
     }
 }
 
-/// What the client gets of the last statement's rows.
+/// The form in which the result of the last statement is returned to the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Returns {
-    /// All, as an array.
+    /// All rows, as an array.
     #[default]
     Rows,
-    /// One, as an object; without one there is nothing at this path.
+    /// One row, as an object. If there is no row, the response is 404.
     Row,
-    /// One with one column, which names a [blob](super::Blob): its bytes.
+    /// The content of a [blob](super::Blob), identified by a result with one row and one column.
     Blob,
 }
 
 /// One statement of an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointStatement {
-    /// Its text, with `$1`, `$2` … in the place of its named parameters.
+    /// The SQL text, with named parameters replaced by `$1`, `$2` and so on.
     pub sql: String,
-    /// Their names, in this order.
+    /// The parameter names, in positional order.
     pub parameters: Vec<String>,
 }
 
-/// CREATE ENDPOINT, but for the relations that it needs.
+/// The contents of a CREATE ENDPOINT statement, without its resolved dependencies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointDefinition {
-    /// Which requests it answers.
+    /// The HTTP method that the endpoint serves.
     pub method: Method,
-    /// At which path: parts in braces are parameters.
+    /// The path template. Segments in braces are parameters.
     pub path: String,
-    /// STATUS: of an answer without error.
+    /// STATUS: the HTTP status of a successful response.
     pub status: Option<u16>,
     /// RETURNS
     pub returns: Returns,
-    /// What stands after AS, as it was written.
+    /// The original text of the AS clause.
     pub body: String,
-    /// Its statements.
+    /// The parsed statements.
     pub statements: Vec<EndpointStatement>,
 }
 
 /// An endpoint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Its id.
+    /// The endpoint's ID.
     pub id: RelationId,
-    /// What was said of it.
+    /// The endpoint's definition.
     pub definition: EndpointDefinition,
-    /// Relations that its statements name: they cannot be dropped while it stands.
+    /// The relations that its statements reference. They cannot be dropped while the endpoint exists.
     pub depends_on: Vec<RelationId>,
 }
 
-/// A part of a path.
+/// A segment of a path template.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Part<'a> {
-    /// Fits itself. It comes first, as it fits better.
+    /// A literal segment. Sorts first because it is the more specific match.
     Text(&'a str),
-    /// Fits anything.
+    /// A parameter, which matches any non-empty segment.
     Parameter(&'a str),
 }
 
@@ -162,7 +166,7 @@ fn parts(path: &str) -> impl Iterator<Item = Part<'_>> {
 }
 
 impl fmt::Display for EndpointDefinition {
-    /// As the statement that makes it.
+    /// Formats the definition as a CREATE ENDPOINT statement.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "CREATE ENDPOINT {} '{}'", self.method, self.path.replace('\'', "''"))?;
         if let Some(status) = self.status {
@@ -183,15 +187,15 @@ impl fmt::Display for EndpointDefinition {
 }
 
 impl EndpointDefinition {
-    /// The parameter that is the whole body of a request.
+    /// The name of the parameter that receives the entire request body.
     pub const BODY: &str = "request_body";
 
-    /// `GET /api/users/{user_id}`
+    /// Returns the endpoint's name, such as `GET /api/users/{user_id}`.
     pub fn name(&self) -> String {
         endpoint_name(self.method, &self.path)
     }
 
-    /// The names of the parameters in its path.
+    /// Returns the names of the path parameters.
     pub fn path_parameters(&self) -> impl Iterator<Item = &str> {
         parts(&self.path).filter_map(|part| match part {
             Part::Parameter(name) => Some(name),
@@ -199,17 +203,17 @@ impl EndpointDefinition {
         })
     }
 
-    /// Whether a parameter of that name is the whole body of a request.
+    /// Returns true if the parameter `name` receives the entire request body.
     pub fn is_body(&self, name: &str) -> bool {
         name == Self::BODY && self.method != Method::Get && !self.path_parameters().any(|own| own == name)
     }
 
-    /// The type of a parameter, if its name tells.
+    /// Returns the type of a parameter if its name determines it.
     pub fn type_of(&self, name: &str) -> Option<SqlType> {
         self.is_body(name).then_some(SqlType::Jsonb)
     }
 
-    /// What its path's parameters are in a request's path, if it answers there.
+    /// Matches a request path against the template and returns the values of the path parameters.
     pub fn fits<'r>(&self, request: &[&'r str]) -> Option<Vec<(&str, &'r str)>> {
         let mut own = parts(&self.path);
         let mut found = vec![];
@@ -223,17 +227,19 @@ impl EndpointDefinition {
         own.next().is_none().then_some(found)
     }
 
-    /// Whether the path is under `/data` or `/cluster`, so that only an administrator may own the endpoint.
+    /// Returns true if the path is under `/data` or `/cluster`, in which case only an administrator may own the
+    /// endpoint.
     pub fn shadows_built_in_route(&self) -> bool {
         is_shadowable(&self.path.split('/').skip(1).collect::<Vec<_>>())
     }
 
-    /// Clients resolve `.` and `..` before they send a request, so such a path would lead them to another route.
+    /// Returns true if the path has a `.` or `..` segment. Clients resolve these before sending a request, so the
+    /// request would reach another route.
     fn has_dot_segment(&self) -> bool {
         parts(&self.path).any(|part| matches!(part, Part::Text("." | "..")))
     }
 
-    /// Whether there are requests that both could answer.
+    /// Returns true if some request matches both endpoints.
     pub fn overlaps(&self, other: &EndpointDefinition) -> bool {
         let fit = |(a, b)| match (a, b) {
             (Part::Text(a), Part::Text(b)) => a == b,
@@ -244,29 +250,31 @@ impl EndpointDefinition {
             && parts(&self.path).zip(parts(&other.path)).all(fit)
     }
 
+    /// Validates the definition.
+    ///
     /// # Errors
-    /// 42601 for what is no path, 42P02 for a parameter in it that nobody reads, 42710 for one of Atoll's own.
+    /// 42601 for an invalid path, 42P02 for an unused path parameter, 42710 for a reserved path.
     pub(super) fn check(&self) -> Result<()> {
         if self.body.len() > MAX_BODY {
             return Err(Error::new(
                 ErrorKind::ProgramLimit,
-                format!("an endpoint's text has {MAX_BODY} bytes at most"),
+                format!("endpoint body cannot be longer than {MAX_BODY} bytes"),
             ));
         }
         if self.returns == Returns::Blob && (self.method != Method::Get || self.status.is_some()) {
             return Err(Error::new(
                 ErrorKind::InvalidObjectDefinition,
-                "an endpoint that returns a blob is a GET endpoint without STATUS",
+                "an endpoint that returns a blob must use GET and cannot specify STATUS",
             )
-            .hint("Return the blob's id, and have it fetched."));
+            .hint("Return the blob's ID and let the client fetch the blob separately."));
         }
         let path = &self.path;
-        let wrong = |why: &str| Err(Error::new(ErrorKind::Syntax, format!("\"{path}\" is no path: {why}")));
+        let wrong = |why: &str| Err(Error::new(ErrorKind::Syntax, format!("invalid endpoint path \"{path}\": {why}")));
         if !path.starts_with('/') || path.len() > MAX_PATH {
-            return wrong("it begins with a slash, and has 1024 bytes at most");
+            return wrong("must begin with a slash and be at most 1024 bytes long");
         }
         if path.contains(|c: char| c.is_whitespace() || c.is_control() || matches!(c, '?' | '#' | '%' | '\\')) {
-            return wrong("it is written as it is read, without a query string");
+            return wrong("must not contain whitespace, control characters, escapes, a query string or a fragment");
         }
         // The check above covers the other spellings, with `%2e` or a backslash.
         if self.has_dot_segment() {
@@ -276,10 +284,12 @@ impl EndpointDefinition {
         for part in parts(path) {
             match part {
                 Part::Text(text) if text.contains(['{', '}']) => {
-                    return wrong("a parameter in braces is all that stands between two slashes");
+                    return wrong("a parameter in braces must be an entire path segment");
                 }
                 Part::Parameter(name) if !is_parameter(name) => {
-                    return wrong("a parameter's name has letters, digits and underscores");
+                    return wrong(
+                        "parameter names must consist of letters, digits and underscores, and not begin with a digit",
+                    );
                 }
                 Part::Parameter(name) if names.contains(&name) => return wrong("two parameters have the same name"),
                 Part::Parameter(name) => names.push(name),
@@ -290,33 +300,33 @@ impl EndpointDefinition {
         if let Some(unread) = names.iter().find(|name| !is_read(name)) {
             return Err(Error::new(
                 ErrorKind::UndefinedParameter,
-                format!("no statement of the endpoint reads :{unread}"),
+                format!("path parameter :{unread} is not used by any statement of the endpoint"),
             ));
         }
         match parts(path).next() {
             Some(Part::Text(first)) if OWN_PATHS.contains(&first) => {
-                Err(Error::new(ErrorKind::DuplicateObject, format!("Atoll itself answers at /{first}"))
-                    .hint("Let the path begin with something else, as /api does."))
+                Err(Error::new(ErrorKind::DuplicateObject, format!("path /{first} is reserved for a built-in route"))
+                    .hint("Use a different prefix, such as /api."))
             }
             _ => Ok(()),
         }
     }
 }
 
-/// Whether this may be the name of a parameter.
+/// Returns true if `name` is a valid parameter name.
 fn is_parameter(name: &str) -> bool {
     let mut bytes = name.bytes();
     bytes.next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_')
         && bytes.all(|b| b.is_ascii_alphanumeric() || b == b'_')
 }
 
-/// The name under which an endpoint is in the catalog.
+/// Returns the catalog name of the endpoint with this method and path.
 pub fn endpoint_name(method: Method, path: &str) -> String {
     format!("{method} {path}")
 }
 
 impl Catalog {
-    /// The endpoint of that name, if it is one.
+    /// Looks up an endpoint by name.
     pub fn endpoint(&self, name: &str) -> Option<&Arc<Endpoint>> {
         match self.names.get(name)? {
             NamedObject::Endpoint(id) => self.endpoints.get(id),
@@ -324,7 +334,7 @@ impl Catalog {
         }
     }
 
-    /// The endpoints that answer at a path, which is given by its parts: those that fit best, one for each method at most.
+    /// Returns the best-matching endpoint for each method, given the segments of a request path.
     pub fn endpoints_at(&self, request: &[&str]) -> Vec<&Arc<Endpoint>> {
         let mut found: Vec<&Arc<Endpoint>> =
             self.endpoints.values().filter(|endpoint| self.serves(endpoint, request)).collect();
@@ -336,15 +346,15 @@ impl Catalog {
         found
     }
 
-    /// Whether an endpoint may serve a request. The check looks at the request's path, not at the endpoint's, so that
-    /// `/{first}/secrets` does not capture `/data/secrets` either.
+    /// Returns true if an endpoint may serve a request. The check uses the request's path rather than the endpoint's,
+    /// so that `/{first}/secrets` cannot capture `/data/secrets`.
     fn serves(&self, endpoint: &Endpoint, request: &[&str]) -> bool {
         endpoint.definition.fits(request).is_some()
             && !endpoint.definition.has_dot_segment()
             && (!is_shadowable(request) || self.is_administrator(self.owner_of(endpoint.id)))
     }
 
-    /// Why an endpoint serves no requests; `None` if it is enabled.
+    /// Returns the reason why an endpoint is disabled, or `None` if it is enabled.
     pub fn disabled_reason(&self, endpoint: &Endpoint) -> Option<&'static str> {
         if endpoint.definition.has_dot_segment() {
             Some("its path contains a dot segment")
@@ -355,7 +365,7 @@ impl Catalog {
         }
     }
 
-    /// A warning for each endpoint that is disabled in this catalog and was not disabled in an `earlier` one.
+    /// Returns a warning for each endpoint that is disabled in this catalog but was not in `earlier`.
     pub fn newly_disabled_endpoints(&self, earlier: &Catalog) -> Vec<String> {
         let mut warnings = vec![];
         for endpoint in self.endpoints.values() {
@@ -368,7 +378,7 @@ impl Catalog {
         warnings
     }
 
-    /// Another endpoint that fits the same requests as well as this one would.
+    /// Returns another endpoint that matches the same requests as `new` with equal priority, if any.
     pub(super) fn endpoint_like(&self, new: &EndpointDefinition) -> Option<&Arc<Endpoint>> {
         let same = |a: Part<'_>, b: Part<'_>| match (a, b) {
             (Part::Parameter(_), Part::Parameter(_)) => true,

@@ -1,6 +1,6 @@
-//! Replica groups: sites of the engine `quorum`, whose members are other sites.
+//! Replica groups: sites with the `quorum` engine, whose members are other sites.
 //!
-//! Invariant: a group in a catalog has options that [`GroupOptions::of`] reads.
+//! Invariant: [`GroupOptions::of`] can parse the options of every group in a catalog.
 
 use super::{Catalog, Site, SiteEngine};
 use crate::{Error, ErrorKind, Result, SiteId};
@@ -8,35 +8,35 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// What `OPTIONS (…)` say of a group.
+/// The parsed `OPTIONS (…)` of a replica group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupOptions {
-    /// The names of its members. The first one leads at first.
+    /// The names of the member sites. The first is the initial leader.
     pub members: Vec<String>,
-    /// How many of them commit.
+    /// The commit quorum.
     pub quorum: Quorum,
-    /// The policy by which a leader is chosen: `seer`, `raft` or `bully`.
+    /// The leader election policy: `seer`, `raft` or `bully`.
     pub election: String,
-    /// For how long a member may be silent while others answer.
+    /// The `patience` option: how long a member may be unresponsive while other members respond.
     pub patience: Duration,
-    /// Bytes of the log that are kept for a member that lags.
+    /// The maximum size of the log retained for a lagging member, in bytes.
     pub max_log: u64,
 }
 
-/// How many members of a group commit.
+/// The number of members that must acknowledge a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Quorum {
-    /// More than half of them.
+    /// More than half of the members.
     Majority,
-    /// One more than may fail: those that answer first.
+    /// The first `failures + 1` members to respond.
     Cabinet {
-        /// How many may fail.
+        /// The number of member failures to tolerate.
         failures: usize,
     },
 }
 
 impl Quorum {
-    /// Its name in SQL.
+    /// Returns the quorum type's name in SQL.
     pub fn name(self) -> &'static str {
         match self {
             Quorum::Majority => "majority",
@@ -44,7 +44,7 @@ impl Quorum {
         }
     }
 
-    /// How many of so many members commit.
+    /// Returns the quorum size for a group of `members` members.
     pub fn size(self, members: usize) -> usize {
         match self {
             Quorum::Majority => members / 2 + 1,
@@ -56,18 +56,18 @@ impl Quorum {
 impl GroupOptions {
     /// The option that lists the members.
     pub const MEMBERS: &str = "members";
-    /// How many members a group may have.
+    /// The allowed number of members in a group.
     pub const SIZES: RangeInclusive<usize> = 3..=15;
     const NAMES: [&str; 6] = [Self::MEMBERS, "quorum", "failures", "election", "patience", "max_log"];
 
-    /// Reads them.
+    /// Parses and validates the options of a group.
     ///
     /// # Errors
-    /// `InvalidParameterValue`, which says what would be right.
+    /// `InvalidParameterValue`, with a description of the valid values.
     pub fn of(options: &BTreeMap<String, String>) -> Result<GroupOptions> {
         if let Some(unknown) = options.keys().find(|option| !Self::NAMES.contains(&option.as_str())) {
             return Err(invalid(format!("unrecognized site option \"{unknown}\""))
-                .detail(format!("Sites of the engine quorum take the options {}.", Self::NAMES.join(", "))));
+                .detail(format!("Valid options for engine quorum are: {}.", Self::NAMES.join(", "))));
         }
         let word = |option: &str| options.get(option).map(|value| value.trim().to_lowercase());
         let members = members(options.get(Self::MEMBERS))?;
@@ -86,7 +86,7 @@ impl GroupOptions {
         })
     }
 
-    /// The value of the option `members` for these sites.
+    /// Formats site names as the value of the `members` option.
     pub fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
         let is_plain = |name: &str| name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
         let written =
@@ -95,7 +95,7 @@ impl GroupOptions {
     }
 }
 
-/// A name in an option's value, folded as an identifier is.
+/// Normalizes a name in an option value using the case-folding and quoting rules of SQL identifiers.
 pub fn name_in_option(name: &str) -> String {
     let name = name.trim();
     match name.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
@@ -105,8 +105,8 @@ pub fn name_in_option(name: &str) -> String {
 }
 
 fn members(list: Option<&String>) -> Result<Vec<String>> {
-    let example = "OPTIONS (members 'm1, m2, m3')";
-    let list = list.ok_or_else(|| invalid("a site of the engine quorum needs the option \"members\"").hint(example))?;
+    let example = "Specify OPTIONS (members 'm1, m2, m3').";
+    let list = list.ok_or_else(|| invalid("option \"members\" is required for engine quorum").hint(example))?;
     let names: Vec<String> = list.split(',').map(name_in_option).collect();
     if names.iter().any(String::is_empty) {
         return Err(wrong("members", list).hint(example));
@@ -116,8 +116,8 @@ fn members(list: Option<&String>) -> Result<Vec<String>> {
     }
     if !GroupOptions::SIZES.contains(&names.len()) {
         let (least, most) = GroupOptions::SIZES.into_inner();
-        return Err(invalid(format!("a replica group has {least} to {most} members, not {}", names.len())).hint(
-            "It takes three for a quorum to be left when one fails. For two copies there is replication = 'all'.",
+        return Err(invalid(format!("a replica group must have {least} to {most} members, not {}", names.len())).hint(
+            "Three members are needed to keep a quorum when one fails. For two replicas, use replication = 'all'.",
         ));
     }
     Ok(names)
@@ -130,16 +130,16 @@ fn quorum(kind: Option<String>, failures: Option<String>, members: usize) -> Res
         (None | Some("cabinet"), Some(failures)) => match (failures.parse::<usize>(), (members - 1) / 2) {
             (Ok(failures), most) if (1..=most).contains(&failures) => Ok(Quorum::Cabinet { failures }),
             (_, most) => Err(wrong("failures", &failures)
-                .detail(format!("Of {members} members, 1 to {most} may fail: a quorum has to be left."))
-                .hint("For t failures a group needs 2t + 1 members.")),
+                .detail(format!("A group of {members} members can be configured to tolerate 1 to {most} failures."))
+                .hint("Tolerating t failures requires 2t + 1 members.")),
         },
-        (Some("majority"), Some(_)) => Err(invalid("the option \"failures\" is for quorum 'cabinet'")
-            .hint("How many failures a majority survives follows from the number of members.")),
+        (Some("majority"), Some(_)) => Err(invalid("option \"failures\" is only valid with quorum 'cabinet'")
+            .hint("With a majority quorum, the number of members determines how many failures are tolerated.")),
         (Some(other), _) => Err(wrong("quorum", other).detail("Valid values: majority, cabinet.")),
     }
 }
 
-/// A whole number with a unit, in the first of the units.
+/// Parses an integer with a unit suffix and converts it to the first of `units`.
 fn amount(
     option: &str,
     value: Option<String>,
@@ -165,24 +165,25 @@ fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
 }
 
 impl Site {
-    /// Its options, if it is a replica group.
+    /// Returns the site's group options, or `None` if it is not a replica group.
     pub fn group(&self) -> Option<GroupOptions> {
         (self.engine == SiteEngine::Quorum).then(|| GroupOptions::of(&self.options).ok()).flatten()
     }
 }
 
 impl Catalog {
-    /// Whether a site is a replica group.
+    /// Returns true if `site` is a replica group.
     pub fn is_group(&self, site: SiteId) -> bool {
         self.sites.get(&site).is_some_and(|site| site.engine == SiteEngine::Quorum)
     }
 
-    /// The replica groups.
+    /// Returns all replica groups.
     pub fn groups(&self) -> impl Iterator<Item = &Site> {
         self.sites.values().map(|site| &**site).filter(|site| site.engine == SiteEngine::Quorum)
     }
 
-    /// The sites that store what is allocated to this one: the members of a group, in their order; otherwise itself.
+    /// Returns the sites that physically store the data allocated to `site`: the members in order for a group,
+    /// otherwise `site` itself.
     pub fn stored_at(&self, site: SiteId) -> Vec<SiteId> {
         match self.sites.get(&site).and_then(|site| site.group()) {
             Some(group) => group.members.iter().filter_map(|name| Some(self.site(name)?.id)).collect(),

@@ -1,26 +1,26 @@
-//! What a table declares with `replication = 'leaderless'`.
+//! The options of tables with `replication = 'leaderless'`.
 
 use super::{Replication, Table};
 use crate::{ColumnId, SiteId};
 use serde::{Deserialize, Serialize};
 
-/// Name of the column in which a table with [`Conflict::Vector`] shows a row's siblings.
+/// The name of the column that exposes a row's siblings in a table with [`Conflict::Vector`].
 pub const SIBLINGS_COLUMN: &str = "atoll_siblings";
 
-/// How the copies of a leaderless table agree.
+/// The replication options of a leaderless table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leaderless {
-    /// So many copies have a write before it is acknowledged.
+    /// The number of replicas that must store a write before it is acknowledged.
     pub write_quorum: u32,
-    /// A statement sees all that so many copies have.
+    /// The number of replicas whose writes a statement is guaranteed to see.
     pub read_quorum: u32,
-    /// Whether a site without a copy may stand in for one that is down.
+    /// True if a site without a replica may accept writes on behalf of one that is down.
     pub sloppy_quorum: bool,
-    /// What is shown of writes that did not know of each other.
+    /// The resolution policy for concurrent writes.
     pub conflict: Conflict,
-    /// Which copy follows which.
+    /// The paths along which replicas propagate changes.
     pub topology: Topology,
-    /// The columns whose values are not simply replaced.
+    /// The CRDT columns, whose concurrent values are merged rather than overwritten.
     pub merged: Vec<(ColumnId, Merge)>,
 }
 
@@ -37,43 +37,45 @@ impl Default for Leaderless {
     }
 }
 
-/// What is shown of concurrent writes to a row.
+/// The resolution policy for concurrent writes to a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Conflict {
-    /// The last INSERT or DELETE, with the last UPDATE of each of its columns.
+    /// Last writer wins. The row is the latest INSERT or DELETE, combined with the latest UPDATE of each column.
     Lww,
-    /// The last row, and the others as its siblings.
+    /// The latest version is the row, and concurrent versions are exposed as its siblings.
     Vector,
-    /// The row unless all have deleted it: counters summed, sets united, and the last value of each other column.
+    /// The row exists unless all concurrent versions delete it. Counters are summed, sets are unioned, and other
+    /// columns take the latest value.
     Crdt,
 }
 
-/// A column whose concurrent changes all count.
+/// The CRDT type of a column whose concurrent changes are all preserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Merge {
-    /// A `bigint` that is the sum of all differences.
+    /// A `bigint` whose value is the sum of all increments and decrements.
     Counter,
-    /// A `text[]` in which an element stays until a write that saw it removes it.
+    /// A `text[]` observed-remove set. An element is removed only by a write that has seen it.
     Set,
 }
 
-/// The ways along which changes travel in the background.
+/// The paths along which changes are propagated in the background.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Topology {
-    /// From each copy to every other.
+    /// From every replica to every other.
     Mesh,
-    /// To the copy at the next younger site, and from the youngest to the oldest.
+    /// From each replica to the one with the next higher site ID, wrapping around at the end.
     Ring,
-    /// To and from the copy at the oldest site.
+    /// To and from the replica with the lowest site ID.
     Star,
-    /// From the first of each pair to the second. Where copies have come to lie so that these are not enough, it is a mesh.
+    /// Explicit `(from, to)` edges. Falls back to a mesh if replicas have moved so that the edges no longer connect
+    /// them.
     Edges(Vec<(SiteId, SiteId)>),
 }
 
-/// Options of a leaderless table that are given.
+/// Changes to the options of a leaderless table. `None` leaves an option unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderlessChange {
     /// [`Leaderless::write_quorum`]
@@ -87,12 +89,12 @@ pub struct LeaderlessChange {
 }
 
 impl Leaderless {
-    /// How a column is merged, unless it is replaced.
+    /// Returns the CRDT type of a column, or `None` if its values are overwritten.
     pub fn merge_of(&self, column: ColumnId) -> Option<Merge> {
         self.merged.iter().find(|(id, _)| *id == column).map(|(_, merge)| *merge)
     }
 
-    /// Takes the options that are given.
+    /// Applies the options that are set in `change`.
     pub fn change(&mut self, change: LeaderlessChange) {
         self.write_quorum = change.write_quorum.unwrap_or(self.write_quorum);
         self.read_quorum = change.read_quorum.unwrap_or(self.read_quorum);
@@ -104,7 +106,7 @@ impl Leaderless {
 }
 
 impl Conflict {
-    /// Its name in SQL.
+    /// Returns the policy's name in SQL.
     pub fn name(self) -> &'static str {
         match self {
             Conflict::Lww => "lww",
@@ -115,7 +117,7 @@ impl Conflict {
 }
 
 impl Merge {
-    /// The name of its type in SQL.
+    /// Returns the name of the SQL type.
     pub fn name(self) -> &'static str {
         match self {
             Merge::Counter => "counter",
@@ -125,7 +127,7 @@ impl Merge {
 }
 
 impl Topology {
-    /// Whether changes travel from one of a fragment's copies to another.
+    /// Returns true if changes propagate directly from `from` to `to`, given the sites of all replicas of the fragment.
     pub fn leads(&self, from: SiteId, to: SiteId, copies: &[SiteId]) -> bool {
         let oldest = copies.iter().copied().min();
         match self {
@@ -136,7 +138,7 @@ impl Topology {
         }
     }
 
-    /// Two copies of which the second would never get the changes of the first along the edges.
+    /// Returns a pair of replicas such that the explicit edges have no path from the first to the second, if any.
     pub fn gap(&self, copies: &[SiteId]) -> Option<(SiteId, SiteId)> {
         let Topology::Edges(edges) = self else { return None };
         copies.iter().find_map(|from| {
@@ -153,7 +155,7 @@ impl Topology {
 }
 
 impl Table {
-    /// Its options, if it is leaderless.
+    /// Returns the table's leaderless options, or `None` if it is not leaderless.
     pub fn leaderless(&self) -> Option<&Leaderless> {
         match &self.replication {
             Replication::Leaderless(options) => Some(options),

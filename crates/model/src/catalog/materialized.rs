@@ -1,21 +1,21 @@
-//! Materialized views: tables that hold what a query gave.
+//! Materialized views: tables that store the result of a query.
 //!
-//! Invariant: their rows are those of one run of the query, and change in one commit.
+//! Invariant: all rows of a view come from one execution of its query and are replaced in a single commit.
 
 use super::Catalog;
 use crate::{RelationId, Zone};
 use serde::{Deserialize, Serialize};
 
-/// What a materialized view has beside what every table has.
+/// The metadata that a materialized view has in addition to its table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Materialized {
-    /// Its query, as SQL.
+    /// The defining query, as SQL.
     pub query: String,
-    /// Relations that the query reads: they cannot be dropped while it stands.
+    /// The relations that the query reads. They cannot be dropped while the view exists.
     pub depends_on: Vec<RelationId>,
-    /// After how many seconds it is refreshed; `None`: when it is asked for.
+    /// The automatic refresh interval in seconds, or `None` if the view is only refreshed manually.
     pub refresh: Option<u64>,
-    /// When its query was last run, in microseconds since 1970; `None`: it has not been, so there is nothing to read.
+    /// The time of the last refresh in microseconds since the Unix epoch, or `None` if the view has not been populated.
     pub as_of: Option<i64>,
     /// The settings of the session that created the view. `None` if an older release created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -32,14 +32,14 @@ pub struct RefreshSettings {
 }
 
 impl RefreshSettings {
-    /// The settings of a session with this time zone and date style.
+    /// Returns the settings of a session with this time zone and date style.
     pub fn of(zone: &Zone) -> Self {
         RefreshSettings { time_zone: zone.name().to_owned(), date_style: zone.dates().to_string() }
     }
 }
 
 impl Catalog {
-    /// What a table is as a materialized view, if it is one.
+    /// Looks up a materialized view by name.
     pub fn materialized(&self, name: &str) -> Option<&Materialized> {
         self.materialized.get(&self.table(name)?.id).map(|view| &**view)
     }

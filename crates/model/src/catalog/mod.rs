@@ -1,8 +1,11 @@
-//! The catalog as data: sites, tables, fragments, allocation, indexes, views, sequences, endpoints, topics with their consumers, roles.
+//! The catalog's data structures: sites, tables, fragments, allocation, indexes, views, sequences, endpoints, topics,
+//! consumers and roles.
 //!
-//! Invariants: a catalog is immutable; a [`CatalogCommand`] applied to one gives the next, with a version one higher, or an
-//! error and no change ([`Catalog::apply`], a deterministic function: the same commands give the same catalog on every node).
-//! Names are unique over tables, fragments, views, sequences, indexes and endpoints, as in one PostgreSQL schema.
+//! Invariants:
+//! - A catalog is immutable. [`Catalog::apply`] takes a [`CatalogCommand`] and returns either a new catalog with the
+//!   next version number or an error.
+//! - Applying a command is deterministic, so the same commands produce the same catalog on every node.
+//! - Tables, fragments, views, sequences, indexes and endpoints share one namespace, as in a PostgreSQL schema.
 
 mod access;
 mod apply;
@@ -34,26 +37,33 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// The newest version of the catalog's serialised form; a reader refuses a newer one. 2: owners and privileges, which a reader that does not
-/// know them would forget. 3: endpoints, topics, consumers, materialized views, answers that are kept, blobs, services. 4: replica groups. 5: leaderless tables, heirs, salted keys, `auto_split`.
-/// 6: lost fragments. What is written has the oldest version that can say it: [`Catalog::written_format`].
+/// The latest version of the catalog's serialized format. Readers reject catalogs with a later version.
+///
+/// - 2 adds owners and privileges, which an older reader would silently discard.
+/// - 3 adds endpoints, topics, consumers, materialized views, the result cache, blobs and services.
+/// - 4 adds replica groups.
+/// - 5 adds leaderless tables, repartitioning, salted keys and `auto_split`.
+/// - 6 adds lost fragments.
+///
+/// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 6;
 
-/// Name of the site that a fresh data directory holds.
+/// The name of the site that is created in a new data directory.
 pub const DEFAULT_SITE: &str = "main";
 
-/// One state of the catalog.
+/// An immutable snapshot of the catalog.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Catalog {
-    /// [`Catalog::written_format`] of the writer.
+    /// The format version, as computed by [`Catalog::written_format`] when the catalog was written.
     pub format: u32,
     /// Number of commands applied.
     pub version: CatalogVersion,
-    /// The next relation, site or fragment id. One space, never reused. Starts at 16384 as PostgreSQL's user objects do.
+    /// The next relation, site or fragment ID. All three share one ID space, and IDs are never reused. Starts at 16384,
+    /// like the OIDs of user objects in PostgreSQL.
     pub next_id: u32,
     /// Sites by id.
     pub sites: BTreeMap<SiteId, Arc<Site>>,
-    /// The sites that have no tables, by name.
+    /// Sites that store no tables (object stores, message brokers and cache servers), by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, Arc<Site>>,
     /// Tables by id.
@@ -65,40 +75,41 @@ pub struct Catalog {
     /// Endpoints by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub endpoints: BTreeMap<RelationId, Arc<Endpoint>>,
-    /// The tables that are topics.
+    /// Topics, by the ID of the underlying table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub topics: BTreeMap<RelationId, Topic>,
     /// Consumers by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub consumers: BTreeMap<RelationId, Arc<Consumer>>,
-    /// The tables that are materialized views.
+    /// Materialized views, by the ID of the underlying table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub materialized: BTreeMap<RelationId, Arc<Materialized>>,
-    /// For how many seconds answers are kept that have read a table, at most. Of others, none are.
+    /// The result cache TTL of each table, in seconds. Results that read a table without an entry are not cached.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cache_ttls: BTreeMap<RelationId, u64>,
     /// Roles by name.
     pub roles: BTreeMap<String, Arc<Role>>,
-    /// Where each table's further fragments go.
+    /// The default placement of each table's new fragments.
     pub allocations: BTreeMap<RelationId, Allocation>,
-    /// COMMENT ON: by relation and column (0: the relation itself).
+    /// `COMMENT ON` texts, by relation and column ID. Column 0 stands for the relation itself.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub comments: BTreeMap<RelationId, BTreeMap<u32, String>>,
-    /// Owners, privileges, memberships.
+    /// Owners, privileges and role memberships.
     #[serde(default, skip_serializing_if = "AccessControl::is_empty")]
     pub access: AccessControl,
-    /// Name to relation, derived from the above and kept by `apply`.
+    /// An index of objects by name, derived from the other fields and maintained by `apply`.
     pub names: BTreeMap<String, NamedObject>,
 }
 
-/// What a name in the schema `public` stands for.
+/// The object that a name in the schema `public` refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NamedObject {
     /// A table.
     Table(RelationId),
-    /// One declared fragment of a table (`PARTITION OF`): position in [`Table::fragments`] is found by name.
+    /// A declared fragment (`PARTITION OF`). The ID is the table's; look the fragment up by name in
+    /// [`Table::fragments`].
     Fragment(RelationId),
-    /// An index of a table.
+    /// An index. The ID is the table's.
     Index(RelationId),
     /// A view.
     View(RelationId),
@@ -108,25 +119,25 @@ pub enum NamedObject {
     Endpoint(RelationId),
 }
 
-/// Where fragments of a table go that do not say so themselves.
+/// The default placement for fragments that do not specify their own sites.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Allocation {
-    /// The sites, taken in turn; empty: all embedded sites.
+    /// The sites, assigned round-robin. Empty means all embedded sites.
     pub sites: Vec<SiteId>,
-    /// Copies of each fragment.
+    /// The number of replicas of each fragment.
     pub replicas: u32,
 }
 
-/// A place where rows live.
+/// A storage location for rows, or an external service.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Site {
-    /// Its id.
+    /// The site's ID.
     pub id: SiteId,
-    /// Its name, as `TABLESPACE` and `sites = '…'` give it.
+    /// The name used in `TABLESPACE` and `sites = '…'`.
     pub name: String,
-    /// Its engine.
+    /// The storage engine or service type.
     pub engine: SiteEngine,
-    /// `OPTIONS (…)`; may hold credentials, so never shown whole.
+    /// The `OPTIONS (…)` clause. May contain credentials, so it must never be displayed in full.
     pub options: BTreeMap<String, String>,
 }
 
@@ -134,7 +145,8 @@ impl Site {
     /// The option that names the node of an embedded site.
     pub const NODE: &str = "node";
 
-    /// The node of the cluster at which an embedded site is; `None`: the process by itself, or a server that no node is.
+    /// Returns the cluster node that hosts this embedded site. Returns `None` on a standalone server and for sites of
+    /// other engines.
     pub fn node(&self) -> Option<NodeId> {
         let node = self.options.get(Self::NODE).filter(|_| self.engine == SiteEngine::Embedded)?;
         node.parse().ok().map(NodeId)
@@ -152,28 +164,28 @@ impl fmt::Debug for Site {
     }
 }
 
-/// The engines of sites.
+/// The storage engine or service type of a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SiteEngine {
-    /// Atoll's own store.
+    /// Atoll's built-in storage engine.
     Embedded,
     /// A PostgreSQL database.
     Postgres,
     /// A MySQL or MariaDB database.
     Mysql,
-    /// A replica group: other sites, which keep the same rows by a replicated log.
+    /// A replica group, whose member sites are kept in sync by a replicated log.
     Quorum,
-    /// A bucket of an object store that speaks Amazon's S3. It has no tables.
+    /// A bucket in an S3-compatible object store. Stores blobs, not tables.
     S3,
-    /// Brokers of Kafka, which keep topics.
+    /// A Kafka cluster, which stores topics.
     Kafka,
-    /// A Redis server, which keeps answers.
+    /// A Redis server, which stores the result cache.
     Redis,
 }
 
 impl SiteEngine {
-    /// Its name in SQL.
+    /// Returns the engine's name in SQL.
     pub fn name(self) -> &'static str {
         match self {
             SiteEngine::Embedded => "embedded",
@@ -186,7 +198,7 @@ impl SiteEngine {
         }
     }
 
-    /// What its sites keep, if they are services; `None`: tables.
+    /// Returns what a service of this engine stores, for use in messages. Returns `None` if the engine stores tables.
     pub fn keeps(self) -> Option<&'static str> {
         match self {
             SiteEngine::Embedded | SiteEngine::Postgres | SiteEngine::Mysql | SiteEngine::Quorum => None,
@@ -200,41 +212,41 @@ impl SiteEngine {
 /// A view.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct View {
-    /// Its id.
+    /// The view's ID.
     pub id: RelationId,
-    /// Its name.
+    /// The view's name.
     pub name: String,
-    /// Names given to its columns, or empty.
+    /// The explicit column names, or empty if none were specified.
     pub columns: Vec<String>,
-    /// Its query, as SQL.
+    /// The defining query, as SQL text.
     pub query: String,
-    /// Relations that the query reads: they cannot be dropped while it stands.
+    /// The relations that the query reads. They cannot be dropped while the view exists.
     pub depends_on: Vec<RelationId>,
 }
 
-/// A sequence. Its position is not in the catalog but in the store: it changes with every row.
+/// A sequence definition. The current value changes too often for the catalog and is stored separately.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sequence {
-    /// Its id.
+    /// The sequence's ID.
     pub id: RelationId,
-    /// Its name.
+    /// The sequence's name.
     pub name: String,
     /// First value.
     pub start: i64,
-    /// Distance between values.
+    /// The step between consecutive values.
     pub increment: i64,
-    /// Least value.
+    /// Minimum value.
     pub min: i64,
-    /// Greatest value.
+    /// Maximum value.
     pub max: i64,
-    /// Whether it starts anew at its end.
+    /// True if the sequence wraps around when it reaches its limit.
     pub cycle: bool,
-    /// The table and column that own it (`serial`, identity): dropped with them.
+    /// The `serial` or identity column that owns the sequence. Dropping the column or its table drops the sequence.
     pub owned_by: Option<(RelationId, crate::ColumnId)>,
 }
 
 impl Catalog {
-    /// The catalog of a fresh data directory: the embedded site `main` and the superuser `atoll`.
+    /// Returns the catalog of a new data directory, which contains the embedded site `main` and the superuser `atoll`.
     pub fn initial() -> Self {
         let main =
             Site { id: SiteId(1), name: DEFAULT_SITE.into(), engine: SiteEngine::Embedded, options: BTreeMap::new() };
@@ -262,7 +274,8 @@ impl Catalog {
         }
     }
 
-    /// The oldest [format](CATALOG_FORMAT) that can hold it, so that earlier versions can go on with a catalog that has nothing new.
+    /// Returns the oldest [format](CATALOG_FORMAT) that can represent this catalog. Older releases can therefore open a
+    /// catalog that uses no newer features.
     pub fn written_format(&self) -> u32 {
         if self.lost_fragments().next().is_some() {
             return 6;
@@ -282,22 +295,22 @@ impl Catalog {
         if is_early { 2 } else { 3 }
     }
 
-    /// The service of that name.
+    /// Looks up a service by name.
     pub fn service(&self, name: &str) -> Option<&Site> {
         self.services.get(name).map(|site| &**site)
     }
 
-    /// The site that keeps [blobs](BLOBS), if there is one.
+    /// Returns the site that stores [blobs](BLOBS), if any.
     pub fn object_store(&self) -> Option<&Site> {
         self.service_of(SiteEngine::S3)
     }
 
-    /// The first service of an engine. Only of brokers there may be several.
+    /// Returns the first service with the given engine. Only Kafka can have more than one.
     pub fn service_of(&self, engine: SiteEngine) -> Option<&Site> {
         self.services.values().map(|site| &**site).find(|site| site.engine == engine)
     }
 
-    /// The table of that name, if it is one.
+    /// Looks up a table by name.
     pub fn table(&self, name: &str) -> Option<&Arc<Table>> {
         match self.names.get(name)? {
             NamedObject::Table(id) => self.tables.get(id),
@@ -305,7 +318,7 @@ impl Catalog {
         }
     }
 
-    /// The view of that name, if it is one.
+    /// Looks up a view by name.
     pub fn view(&self, name: &str) -> Option<&Arc<View>> {
         match self.names.get(name)? {
             NamedObject::View(id) => self.views.get(id),
@@ -313,7 +326,7 @@ impl Catalog {
         }
     }
 
-    /// The sequence of that name, if it is one.
+    /// Looks up a sequence by name.
     pub fn sequence(&self, name: &str) -> Option<&Arc<Sequence>> {
         match self.names.get(name)? {
             NamedObject::Sequence(id) => self.sequences.get(id),
@@ -321,7 +334,7 @@ impl Catalog {
         }
     }
 
-    /// The table and position of the declared fragment of that name, if it is one.
+    /// Looks up a declared fragment by name and returns its table and its position in that table.
     pub fn fragment(&self, name: &str) -> Option<(&Arc<Table>, usize)> {
         match self.names.get(name)? {
             NamedObject::Fragment(id) => {
@@ -333,17 +346,17 @@ impl Catalog {
         }
     }
 
-    /// The table and position of a fragment.
+    /// Looks up a fragment by ID and returns its table and its position in that table.
     pub fn fragment_by_id(&self, fragment: FragmentId) -> Option<(&Arc<Table>, usize)> {
         self.tables.values().find_map(|table| Some((table, table.fragment_position(fragment)?)))
     }
 
-    /// The name of a site; its number, if there is no such site.
+    /// Returns the name of a site, or its ID if the site does not exist.
     pub fn site_name(&self, site: SiteId) -> String {
         self.sites.get(&site).map_or_else(|| site.to_string(), |s| s.name.clone())
     }
 
-    /// The site of that name.
+    /// Looks up a site by name.
     pub fn site(&self, name: &str) -> Option<&Arc<Site>> {
         self.sites.values().find(|s| s.name == name)
     }

@@ -1,54 +1,59 @@
-//! Fragments that take the place of others: the *heirs* of some *sources*. A split, a merge, and salting a key or undoing that are each one *succession*.
+//! Repartitioning, which replaces *source* fragments with *target* fragments. Splitting, merging, salting a key and
+//! unsalting a key are each one repartition.
 //!
-//! Invariants: the heirs take exactly the rows that the sources take; until the switch they are written, never read; tables that lie together have their
-//! successions together, at the same positions and sites, and one at a time.
+//! Invariants:
+//! - The targets cover exactly the same rows as the sources.
+//! - Until the switch, targets are written but never read.
+//! - Co-located tables are repartitioned together, with the same positions and sites, and have at most one repartition
+//!   in progress.
 
 use super::{Fragment, Table};
 use crate::{FragmentBounds, FragmentId, Fragmentation, Fragments, SiteId, Value};
 use serde::{Deserialize, Serialize};
 
-/// How a table's fragments change. Of tables that lie together, `auto` and `by_load` are those of the one that the others are derived from.
+/// The repartitioning state of a table. For co-located tables, the `auto` and `by_load` of the root table apply.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Splitting {
-    /// Fragments are split and merged by their load.
+    /// True if fragments are split and merged automatically based on load.
     pub auto: bool,
-    /// The bounds of fragments that were split by load: only these are made again by merging by load.
+    /// The original bounds of fragments that were split because of load. Automatic merges only restore these bounds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub by_load: Vec<FragmentBounds>,
-    /// Switches so far. It tells a fragment whose rows live on in heirs from one that was emptied or dropped.
+    /// The number of completed repartitions. Distinguishes a fragment that was replaced by targets from one that was
+    /// truncated or dropped.
     pub generation: u64,
-    /// The succession that is under way.
+    /// The repartition in progress, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub succession: Option<Succession>,
 }
 
 impl Splitting {
-    /// Whether there is nothing to say.
+    /// Returns true if all fields have their default values.
     pub fn is_unused(&self) -> bool {
         *self == Splitting::default()
     }
 }
 
-/// A succession that is under way.
+/// A repartition in progress.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Succession {
-    /// The fragments that go. The first heir gets the position of the first of them.
+    /// The fragments being replaced. The first target takes the position of the first source.
     pub sources: Vec<FragmentId>,
-    /// Those that come.
+    /// The target fragments.
     pub heirs: Fragments,
-    /// It was begun because of the load.
+    /// True if the repartition was started automatically because of load.
     pub by_load: bool,
 }
 
-/// What is to become of some fragments. Values are those of the fragmentation key.
+/// A repartitioning operation. Values are those of the fragmentation key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Reshape {
     /// SPLIT FRAGMENT
     Split {
         /// The fragment.
         fragment: String,
-        /// Of a range: the first values of the least key of the upper heir.
+        /// For a range fragment, the split point: a prefix of the upper target's lower bound.
         at: Option<Vec<Value>>,
     },
     /// MERGE FRAGMENTS
@@ -57,65 +62,68 @@ pub enum Reshape {
     Salt {
         /// The key.
         key: Vec<Value>,
-        /// Over how many fragments its rows are spread.
+        /// The number of fragments across which the key's rows are distributed.
         buckets: u32,
     },
     /// UNSALT KEY
     Unsalt(Vec<Value>),
 }
 
-/// A change of the catalog that concerns a succession.
+/// A step of a repartition, applied as a catalog change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SuccessionStep {
-    /// Makes the heirs, which are written from now on.
+    /// Creates the target fragments, which receive writes from then on.
     Begin {
-        /// What is to be done.
+        /// The operation to perform.
         reshape: Reshape,
-        /// Because of the load.
+        /// True if the repartition is started automatically because of load.
         by_load: bool,
-        /// Sites that get no heir unless the source is there.
+        /// Unavailable sites. A target is placed on one only if the source is already there.
         down: Vec<SiteId>,
     },
-    /// The heirs take the place of the sources. Whoever issues it has made sure that they have all rows.
+    /// Replaces the sources with the targets. The caller must have completed their backfill.
     Switch,
-    /// The heirs are dropped.
+    /// Aborts the repartition and drops the targets.
     GiveUp,
 }
 
 impl Table {
-    /// The succession of which the fragment at a position is a source.
+    /// Returns the repartition in progress if the fragment at position `at` is one of its sources.
     pub fn succession_of(&self, at: usize) -> Option<&Succession> {
         let succession = self.splitting.succession.as_ref()?;
         succession.sources.contains(&self.fragments.get(at)?.id).then_some(succession)
     }
 
-    /// The positions of the sources of the succession that is under way.
+    /// Returns the positions of the source fragments of the repartition in progress.
     pub fn sources(&self) -> Vec<usize> {
         let sources = self.splitting.succession.iter().flat_map(|succession| &succession.sources);
         sources.filter_map(|id| self.fragment_position(*id)).collect()
     }
 
-    /// Its heirs.
+    /// Returns the target fragments of the repartition in progress.
     pub fn heirs(&self) -> &[Fragment] {
         self.splitting.succession.as_ref().map_or(&[], |succession| &succession.heirs)
     }
 
-    /// The position, among the heirs, of the one that takes a row of a source; `None`: only the parent's row tells.
+    /// Returns the index of the target fragment for a row of a source fragment, or `None` if it depends on the parent
+    /// row.
     pub fn heir_of(&self, row: &[Value]) -> Option<usize> {
         let values = |positions: Vec<usize>| positions.into_iter().map(|at| &row[at]).collect::<Vec<_>>();
         let heirs = &self.splitting.succession.as_ref()?.heirs;
         heirs.find(&values(self.fragmentation_positions()), &values(self.key_positions()))
     }
 
-    /// Whether writers cannot keep its heirs up to date, so that these are filled by the transaction that switches, while nobody writes.
+    /// Returns true if writers cannot keep the targets up to date. The switching transaction then fills the targets
+    /// while writes are blocked.
     pub fn fills_heirs_under_lock(&self) -> bool {
-        // A row's heir follows from another table's row, which a writer has not locked; or copies get rows from each other, and not from writers.
+        // Either the target depends on a parent row that the writer has not locked, or replicas receive rows from each
+        // other rather than from writers.
         matches!(self.fragmentation, Fragmentation::Derived { direct: false, .. }) || self.leaderless().is_some()
     }
 }
 
 impl FragmentBounds {
-    /// The bounds of the one fragment that takes the rows of a lower and an upper one, if there can be such a one.
+    /// Returns the union of these bounds and `upper`, if it can be expressed as the bounds of one fragment.
     pub fn merged_with(&self, upper: &FragmentBounds) -> Option<FragmentBounds> {
         use FragmentBounds::{Hash, Range};
         match (self, upper) {

@@ -1,101 +1,108 @@
-//! Topics and their consumers: events in their order, and statements that work on each of them once.
+//! Topics and consumers. A topic is an ordered stream of events, and a consumer is a set of statements that processes
+//! each event exactly once.
 //!
-//! Invariants: a topic is a table whose key is the event's id. A consumer has two tables more, in the schema [`SYSTEM_SCHEMA`]: the ids of events that wait for it, and those that it
-//! could not work on, with the reason. Their rows lie where the events lie. An event waits from the commit that brings it to the one that brings what the consumer made of it.
+//! Invariants:
+//! - A topic is a table whose key is the event ID.
+//! - Each consumer has two tables in the schema [`SYSTEM_SCHEMA`], both co-located with the topic. One holds the IDs of
+//!   pending events. The other holds dead-lettered events and their errors.
+//! - An event is pending from the commit that inserts it until the commit that stores the consumer's results.
 //!
-//! A topic at a broker has a table for its columns and privileges alone. Its consumers' tables have the offsets from which records wait, and whole records.
+//! The table of a broker-backed topic only defines its columns and privileges. The tables of its consumers store the
+//! next offsets and complete dead-lettered records.
 
 use super::{Catalog, NewColumn, NewForeignKey, NewFragmentation, NewTable, ReferentialAction};
 use crate::{RelationId, SqlType};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// What the names of tables begin with that the system keeps: no user makes, changes or drops one.
+/// The name prefix of system tables. Users cannot create, alter or drop them.
 pub const SYSTEM_SCHEMA: &str = "atoll.";
 
-/// The column of a topic that is its key.
+/// The name of a topic's key column.
 pub const EVENT_ID: &str = "event_id";
 
-/// The column of a topic that says when an event came.
+/// The name of the column that holds an event's arrival time.
 pub const EVENT_AT: &str = "event_at";
 
-/// What a topic has beside what every table has.
+/// The metadata that a topic has in addition to its table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topic {
-    /// For how many seconds events are kept at least; `None`: for good.
+    /// The minimum time for which events are retained, in seconds. `None` retains them indefinitely.
     pub retention: Option<u64>,
-    /// The tables that get the id of each new event, one for each consumer.
+    /// The pending-event tables, one per consumer. Each receives the ID of every new event.
     pub waiting: Vec<RelationId>,
-    /// Where its events are, if not in its table.
+    /// The broker that stores the events, or `None` if the table stores them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broker: Option<BrokerTopic>,
 }
 
-/// A topic at a broker.
+/// The settings of a topic that is stored on a message broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerTopic {
     /// The broker's site.
     pub site: String,
-    /// Its name there.
+    /// The topic's name on the broker.
     pub name: String,
-    /// With how many partitions it is made, if the broker does not have it.
+    /// The number of partitions to create if the topic does not exist on the broker.
     pub partitions: u32,
-    /// The columns that are a record's key.
+    /// The columns that form the record key.
     pub key: Vec<String>,
-    /// A record with a field for which there is no column is an event all the same.
+    /// True if record fields without a matching column are ignored.
     pub ignores_unknown_fields: bool,
 }
 
-/// CREATE CONSUMER, but for the relations that it needs.
+/// The contents of a CREATE CONSUMER statement, without its resolved dependencies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerDefinition {
-    /// Its name: no two consumers have the same.
+    /// The consumer's name, which is unique among consumers.
     pub name: String,
     /// The topic's name.
     pub topic: String,
-    /// What stands after AS, as it was written.
+    /// The original text of the AS clause.
     pub body: String,
-    /// Its statements, in which the topic's name means the events that they are run for.
+    /// The statements to run. In them, the topic's name refers to the current batch of events.
     pub statements: Vec<String>,
 }
 
-/// A consumer. It belongs to the owner of its tables.
+/// A consumer. Its owner is the owner of its tables.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Consumer {
-    /// Its id.
+    /// The consumer's ID.
     pub id: RelationId,
-    /// What was said of it.
+    /// The consumer's definition.
     pub definition: ConsumerDefinition,
     /// The topic.
     pub topic: RelationId,
-    /// The table of events that wait.
+    /// The table of pending events.
     pub waiting: RelationId,
-    /// The table of events that it could not work on.
+    /// The table of dead-lettered events.
     pub rejected: RelationId,
-    /// Relations that its statements name, the topic among them: they cannot be dropped while it stands.
+    /// The relations that its statements reference, including the topic. They cannot be dropped while the consumer
+    /// exists.
     pub depends_on: Vec<RelationId>,
 }
 
 impl ConsumerDefinition {
-    /// Longest name, in bytes: those of its tables are longer, and have to be names.
+    /// The maximum length of a consumer name, in bytes. The table names derived from it must still be valid
+    /// identifiers.
     pub const MAX_NAME: usize = 40;
 
-    /// The name of the table of events that wait.
+    /// Returns the name of the table of pending events.
     pub fn waiting(&self) -> String {
         format!("{SYSTEM_SCHEMA}waiting_{}", self.name)
     }
 
-    /// The name of the table of events that it could not work on.
+    /// Returns the name of the table of dead-lettered events.
     pub fn rejected(&self) -> String {
         format!("{SYSTEM_SCHEMA}rejected_{}", self.name)
     }
 
-    /// Its tables, the one with the events that wait first.
+    /// Returns the definitions of the pending-event table and the dead-letter table, in that order.
     pub(super) fn tables(&self) -> [NewTable; 2] {
         let table = |name: String, further: Vec<NewColumn>| {
             let columns = std::iter::once(NewColumn::required(EVENT_ID, SqlType::Uuid)).chain(further).collect();
             let mut table = NewTable::kept(name, columns, &[EVENT_ID]);
-            // An event that is deleted waits no longer.
+            // Deleting an event also deletes its pending or dead-letter entry.
             table.foreign_keys.push(NewForeignKey {
                 name: None,
                 columns: vec![EVENT_ID.to_owned()],
@@ -111,7 +118,7 @@ impl ConsumerDefinition {
         [table(self.waiting(), vec![]), table(self.rejected(), reason())]
     }
 
-    /// The same for a topic at a broker.
+    /// Returns the definitions of the offset table and the dead-letter table for a broker-backed topic.
     pub(super) fn tables_of_records(&self) -> [NewTable; 2] {
         let table = |name, columns, key| NewTable { fragments: Some(1), ..NewTable::kept(name, columns, key) };
         let offsets = vec![
@@ -127,14 +134,14 @@ impl ConsumerDefinition {
             NewColumn::required("value", SqlType::Bytea),
             NewColumn::required("retry", SqlType::Bool),
         ];
-        // Tables from older releases lack this column, so it must stay the last.
+        // Tables from older releases lack this column, so it must remain last.
         let key = vec![NewColumn { not_null: false, ..NewColumn::required("record_key", SqlType::Bytea) }];
         let rejected = table(self.rejected(), [record, reason(), key].concat(), &["partition", "record_offset"]);
         [table(self.waiting(), offsets, &["partition"]), rejected]
     }
 }
 
-/// The columns that say why an event was set aside.
+/// Returns the columns that record why an event was dead-lettered.
 fn reason() -> Vec<NewColumn> {
     vec![
         NewColumn::required("rejected_at", SqlType::TimestampTz(None)),
@@ -144,22 +151,22 @@ fn reason() -> Vec<NewColumn> {
 }
 
 impl Catalog {
-    /// The consumer of that name.
+    /// Looks up a consumer by name.
     pub fn consumer(&self, name: &str) -> Option<&Arc<Consumer>> {
         self.consumers.values().find(|consumer| consumer.definition.name == name)
     }
 
-    /// The consumers of a topic.
+    /// Returns the consumers of a topic.
     pub fn consumers_of(&self, topic: RelationId) -> impl Iterator<Item = &Arc<Consumer>> {
         self.consumers.values().filter(move |consumer| consumer.topic == topic)
     }
 
-    /// Where a table's events are, if it is a topic at a broker.
+    /// Returns the broker settings of a table if it is a broker-backed topic.
     pub fn at_broker(&self, table: RelationId) -> Option<&BrokerTopic> {
         self.topics.get(&table)?.broker.as_ref()
     }
 
-    /// Whether there is a topic of that name.
+    /// Returns true if a topic with this name exists.
     pub fn is_topic(&self, name: &str) -> bool {
         self.table(name).is_some_and(|table| self.topics.contains_key(&table.id))
     }

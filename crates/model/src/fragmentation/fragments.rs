@@ -1,6 +1,7 @@
-//! A table's fragments, and the index by which a row's fragment is found without going through them.
+//! A table's fragment list, with an index that finds a row's fragment without a linear scan.
 //!
-//! Invariant: the index is that of the list: it is made at the first search, and whoever borrows the list to change it drops it.
+//! Invariant: the index always matches the list. It is built on the first lookup and discarded whenever the list is
+//! borrowed mutably.
 
 use super::{FragmentBounds, RangeBound, compare_bound, compare_bounds, hash_values};
 use crate::{Fragment, Value};
@@ -11,7 +12,7 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
 
-/// Fragments of one table. Stored as their list.
+/// The fragments of one table. Serialized as a plain list.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Fragments {
@@ -20,20 +21,20 @@ pub struct Fragments {
     index: OnceLock<Box<Index>>,
 }
 
-/// Positions of fragments, by their bounds. All lists ascend.
+/// Maps bounds to fragment positions. All lists are sorted in ascending order.
 #[derive(Default)]
 struct Index {
-    /// The moduli that there are. Each divides the next, so they are few.
+    /// The distinct hash moduli. Each divides the next, so there are few.
     moduli: Vec<u32>,
-    /// By modulus and remainder.
+    /// Hash fragments, by modulus and remainder.
     hashed: Vec<((u32, u32), usize)>,
-    /// By the hash of each listed value, with the value's place in its list.
+    /// List fragments, by the hash of each value, with the value's index in its list.
     listed: Vec<(u64, (usize, usize))>,
-    /// By their lower bounds.
+    /// Range fragments, sorted by lower bound.
     ranges: Vec<usize>,
-    /// By the hash of the salted key, and the bucket's number.
+    /// Buckets, by the hash of the salted key and the bucket number.
     buckets: Vec<(u64, (u32, usize))>,
-    /// The one that takes what no other does.
+    /// The default fragment, or the only fragment of an unfragmented table.
     rest: Option<usize>,
 }
 
@@ -64,7 +65,7 @@ impl Index {
     }
 }
 
-/// The bounds of a range.
+/// Returns the lower and upper bound of a range fragment.
 fn range(fragment: &Fragment) -> (&[RangeBound], &[RangeBound]) {
     match &fragment.bounds {
         FragmentBounds::Range { from, to } => (from, to),
@@ -72,7 +73,7 @@ fn range(fragment: &Fragment) -> (&[RangeBound], &[RangeBound]) {
     }
 }
 
-/// What an ascending list has under a key.
+/// Returns the values for `key` in a list that is sorted by key.
 fn under<K: Ord + Copy, V: Copy>(list: &[(K, V)], key: K) -> impl Iterator<Item = V> {
     let first = list.partition_point(|(k, _)| *k < key);
     list[first..].iter().take_while(move |(k, _)| *k == key).map(|(_, value)| *value)
@@ -83,13 +84,13 @@ impl Fragments {
         self.index.get_or_init(|| Box::new(Index::of(&self.list)))
     }
 
-    /// Whether a key is salted.
+    /// Returns true if any key is salted.
     pub fn are_salted(&self) -> bool {
         !self.index().buckets.is_empty()
     }
 
-    /// The position of the fragment of a row, by its values of the fragmentation key and of the table's key. The latter matter only to a
-    /// salted key, which has no place without them.
+    /// Returns the position of a row's fragment, given its fragmentation key and table key. `row_key` is only used for
+    /// a salted key, for which the result is `None` without it.
     pub fn find(&self, key: &[&Value], row_key: &[&Value]) -> Option<usize> {
         let buckets = self.buckets_of(key);
         match (buckets.len() as u64, row_key) {
@@ -99,7 +100,7 @@ impl Fragments {
         }
     }
 
-    /// The positions of a key's buckets, in the order of their numbers; none if it is not salted.
+    /// Returns the positions of a key's buckets, ordered by bucket number. Empty if the key is not salted.
     pub fn buckets_of(&self, key: &[&Value]) -> Vec<usize> {
         if !self.are_salted() {
             return vec![];
@@ -110,7 +111,8 @@ impl Fragments {
         under(&self.index().buckets, hash_values(key)).map(|(_, at)| at).filter(is_its).collect()
     }
 
-    /// The position of the fragment within whose bounds a key is: its rows are there, unless it is salted.
+    /// Returns the position of the fragment whose bounds contain `key`. That fragment stores the key's rows unless the
+    /// key is salted.
     pub fn home_of(&self, key: &[&Value]) -> Option<usize> {
         let (index, hash) = (self.index(), LazyCell::new(|| hash_values(key)));
         let hashed = |modulus: &u32| {
@@ -131,7 +133,8 @@ impl Fragments {
         index.moduli.iter().find_map(hashed).or_else(listed).or_else(ranged).or(index.rest)
     }
 
-    /// A fragment's position, and those of the buckets of salted keys within its bounds: where the rows are that its name stands for.
+    /// Returns `at` and the positions of the buckets of all salted keys within that fragment's bounds. Together they
+    /// hold all rows that the fragment's name refers to.
     pub fn with_buckets(&self, at: usize) -> Vec<usize> {
         let is_within = |other: &usize| {
             let key = self.list[*other].bounds.salted_key();
@@ -143,7 +146,7 @@ impl Fragments {
         all
     }
 
-    /// Those that are no buckets: the partitions that PostgreSQL's catalogs show.
+    /// Returns all fragments except buckets. These are the partitions shown in the PostgreSQL system catalogs.
     pub fn partitions(&self) -> impl Iterator<Item = &Fragment> {
         self.list.iter().filter(|fragment| fragment.bounds.salted_key().is_none())
     }

@@ -1,37 +1,39 @@
-//! Version vectors, and the single events that they cover.
+//! Version vectors and dots (the individual events that a vector covers).
 
 use crate::SiteId;
 use serde::{Deserialize, Serialize};
 
-/// One write to a row: when and where. A write's stamp is above those of all that it saw, so the order of dots agrees with causality, and has no ties.
+/// Identifies one write to a row by its time and site. A write's stamp is greater than those of all writes that it has
+/// seen, so dots are totally ordered in a way that is consistent with causality.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot {
-    /// Microseconds since 1970, where the clocks allow it.
+    /// Approximate microseconds since the Unix epoch.
     pub stamp: u64,
-    /// The copy that was written.
+    /// The replica that accepted the write.
     pub site: SiteId,
 }
 
 impl Dot {
-    /// Of what all copies had from the beginning. Every clock covers it.
+    /// The dot of initial data that all replicas have. Every clock covers it.
     pub const ZERO: Dot = Dot { stamp: 0, site: SiteId(0) };
 }
 
-/// A number for each site; 0 for those that it does not name. In a row's version the numbers are stamps, of a copy they are *positions*: timestamps of commits.
+/// A version vector: one number per site, defaulting to 0. In a row's version the numbers are stamps. In a replica's
+/// state they are *positions* (commit timestamps).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Clock(Vec<(SiteId, u64)>);
 
 impl Clock {
-    /// The origin, in a replica's clock, of the rows with which a split or a merge filled the fragment. No site has
-    /// this id.
+    /// The pseudo-origin, in a replica's clock, of the rows that a split or merge loaded into the fragment. No real
+    /// site has this ID.
     pub const BASE: SiteId = SiteId(0);
 
-    /// The number of a site.
+    /// Returns the entry for `site`.
     pub fn get(&self, site: SiteId) -> u64 {
         self.0.iter().find(|(known, _)| *known == site).map_or(0, |(_, number)| *number)
     }
 
-    /// Raises the number of a site, unless it is higher.
+    /// Raises the entry for `site` to at least `number`.
     pub fn raise(&mut self, site: SiteId, number: u64) {
         match self.0.binary_search_by_key(&site, |(known, _)| *known) {
             Ok(at) => self.0[at].1 = self.0[at].1.max(number),
@@ -40,28 +42,28 @@ impl Clock {
         }
     }
 
-    /// Raises all numbers to those of another clock.
+    /// Sets each entry to the maximum of both clocks.
     pub fn join(&mut self, other: &Clock) {
         other.iter().for_each(|(site, number)| self.raise(site, number));
     }
 
-    /// What both have.
+    /// Returns the entry-wise minimum of both clocks.
     #[must_use]
     pub fn meet(&self, other: &Clock) -> Clock {
         self.iter().map(|(site, number)| (site, number.min(other.get(site)))).collect()
     }
 
-    /// Whether no number of the other one is higher.
+    /// Returns true if every entry is at least as high as in `other`.
     pub fn covers(&self, other: &Clock) -> bool {
         other.iter().all(|(site, number)| self.get(site) >= number)
     }
 
-    /// Whether it names no site.
+    /// Returns true if the clock has no entries.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Sites and their numbers, in the sites' order.
+    /// Iterates over the entries in site order.
     pub fn iter(&self) -> impl Iterator<Item = (SiteId, u64)> + Clone {
         self.0.iter().copied()
     }

@@ -1,57 +1,59 @@
-//! What a copy says of itself, and the transfer by which it brings another one up to its own state.
+//! The replication state of a replica, and the transfer messages with which it brings another replica up to date.
 //!
-//! These are stored and sent as `postcard` writes them, so their fields are a format.
+//! These types are stored and sent in `postcard` encoding, so their fields are part of the storage and wire formats.
 
 use super::Clock;
 use crate::{SiteId, Table};
 use serde::{Deserialize, Serialize};
 
-/// What a site's rows of a fragment are good for.
+/// The role of a site's data for a fragment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// No transfer has come yet. A copy that was made with its fragment is whole; one that came later is empty.
+    /// No transfer has been received yet. The replica is complete if it was created with its fragment, and empty if it
+    /// was added later.
     #[default]
     Untouched,
-    /// A whole copy.
+    /// A complete replica.
     Whole,
-    /// It keeps changes for a copy that is down, and has no other rows.
+    /// A stand-in, which stores only the changes for a replica that is down (hinted handoff).
     StandIn,
-    /// Its rows are not to be relied on: it has lost writes, or is being filled.
+    /// An invalid replica, which has lost writes or is being backfilled.
     Void,
 }
 
-/// How far a copy is.
+/// The replication progress of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// What it is.
+    /// The replica's role.
     pub role: Role,
-    /// It has all changes of each site up to this position.
+    /// The replica has all changes from each site up to this position.
     pub clock: Clock,
-    /// It has none beyond. Above `clock` only while a transfer is not complete.
+    /// The replica has no changes beyond this position. Exceeds `clock` only during an incomplete transfer.
     pub horizon: Clock,
-    /// Its log has what came after this.
+    /// The replica's log contains all changes after this position.
     pub logged_since: Clock,
-    /// Every copy has had this, and deletions up to here may be forgotten.
+    /// Every replica has reached this position, so tombstones up to it may be purged.
     pub floor: Clock,
-    /// The highest stamp among those that are.
+    /// The highest stamp of any purged tombstone.
     pub forgotten: u64,
-    /// The store's time of the last transfer that was complete.
+    /// The store's timestamp of the last completed transfer.
     pub merged_at: u64,
 }
 
-/// Tells the definitions of a table apart as far as stored rows and index entries go.
+/// Distinguishes the definitions of a table that differ in their stored rows or index entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shape([u16; 4]);
 
 impl Shape {
-    /// That of a definition. Numbers are never used again, so equal counts mean equal columns and indexes.
+    /// Returns the fingerprint of a table definition. IDs are never reused, so equal counters imply equal columns and
+    /// indexes.
     pub fn of(table: &Table) -> Shape {
         Shape([table.next_column, table.columns.len() as u16, table.next_index, table.indexes.len() as u16])
     }
 
-    /// Whether this is an earlier definition of the same table.
+    /// Returns true if `self` belongs to an earlier definition of the same table than `other`.
     pub fn precedes(self, other: Shape) -> bool {
-        // Adding a column or an index raises this by one, and so does dropping one.
+        // Adding or dropping a column or index increases this count by one.
         let changes = |shape: Shape| {
             let [next_column, columns, next_index, indexes] = shape.0.map(i32::from);
             2 * next_column - columns + 2 * next_index - indexes
@@ -60,38 +62,38 @@ impl Shape {
     }
 }
 
-/// What a copy asks another for.
+/// The data that a replica requests from another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Asked {
-    /// All that this clock does not cover.
+    /// All changes that this clock does not cover.
     Since(Clock),
-    /// All that there is, to begin anew with.
+    /// All data, to rebuild the replica from scratch.
     Everything,
-    /// All that is in the log, to stand in with.
+    /// The entire log, for use by a stand-in.
     Log,
 }
 
-/// What a transfer begins with.
+/// The first message of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// The sender, in the snapshot from which all of the transfer is read.
+    /// The sender's progress in the snapshot from which the whole transfer is read.
     pub standing: Standing,
-    /// The definition by which it has read.
+    /// The table definition with which the sender read the data.
     pub shape: Shape,
-    /// Its log did not reach back far enough, so that all rows come, without their origins.
+    /// True if the sender's log did not reach back far enough, so all rows are sent, without their origins.
     pub is_whole: bool,
 }
 
-/// A part of a transfer.
+/// A batch of items in a transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Piece {
-    /// What has changed.
+    /// The changed items.
     pub items: Vec<Item>,
-    /// With it the receiver has all that the sender had.
+    /// True for the final chunk, after which the receiver has all of the sender's data.
     pub is_last: bool,
 }
 
-/// What an item is.
+/// The type of a transferred item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     /// The version of a row.
@@ -102,33 +104,34 @@ pub enum Kind {
     Loss,
 }
 
-/// The whole state of one thing that has changed.
+/// The complete state of one changed row or record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// What it is.
+    /// The item's type.
     pub kind: Kind,
-    /// Its stored key within the copy.
+    /// The item's storage key within the replica.
     pub key: Vec<u8>,
-    /// The sites of whose changes to it the receiver knows nothing.
+    /// The sites whose changes to this item the receiver has not seen.
     pub origins: Vec<SiteId>,
-    /// Its stored form.
+    /// The item in its stored encoding.
     pub state: Vec<u8>,
 }
 
-/// A request that was executed at a fragment, as it is passed on to the fragments that replace that one.
+/// The record of an executed request, in the form that is passed to the target fragments of a repartition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestRecord {
-    /// The stored key of its record, which contains the request id.
+    /// The record's storage key, which contains the request ID.
     pub key: Vec<u8>,
-    /// When it was recorded, in microseconds since 1970.
+    /// The time at which the request was recorded, in microseconds since the Unix epoch.
     pub recorded_at: u64,
 }
 
-/// What a copy may forget.
+/// The data that a replica may garbage-collect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forget {
-    /// Its log up to here.
+    /// The position up to which the log may be truncated.
     pub log: Clock,
-    /// Deletions that it has had unchanged since this time of its store, all of which this clock covers.
+    /// A store timestamp and a clock. Tombstones unchanged since that timestamp may be purged, and the clock covers all
+    /// of them.
     pub deletions: Option<(u64, Clock)>,
 }

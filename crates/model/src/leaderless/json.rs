@@ -1,11 +1,11 @@
-//! Rows as `jsonb`, for siblings and lost updates.
+//! Converts rows to `jsonb`, for siblings and lost updates.
 
 use super::Rules;
 use super::version::Treatment;
 use crate::{SqlType, Value, text};
 use std::collections::BTreeMap;
 
-/// All columns but that of the siblings.
+/// Formats a row as a JSON object, omitting the siblings column.
 pub(super) fn row(rules: Rules<'_>, row: &[Value]) -> String {
     let shown = rules.columns().filter(|(.., treatment)| *treatment != Treatment::Siblings).map(|(at, ..)| at);
     object(&members(rules, row, shown))
@@ -31,13 +31,14 @@ pub(super) fn members(
 pub(super) fn object(members: &BTreeMap<String, String>) -> String {
     let members: Vec<String> = members.iter().map(|(name, value)| format!("{}: {value}", string(name))).collect();
     let object = format!("{{{}}}", members.join(", "));
-    // What `jsonb` cannot hold, also within the array of siblings (a `json` with \u0000, or nested too deep), is kept as a string.
+    // Fall back to a string if the object is not valid `jsonb` on its own or inside the siblings array, for example
+    // because a `json` value contains \u0000 or is nested too deeply.
     text::normalise_jsonb(&array(std::slice::from_ref(&object)))
         .and_then(|_| text::normalise_jsonb(&object))
         .unwrap_or_else(|_| string(&object))
 }
 
-/// Of values that are normalised, and so is the array.
+/// Formats a JSON array. The result is normalized if the items are.
 pub(super) fn array(items: &[String]) -> String {
     format!("[{}]", items.join(", "))
 }

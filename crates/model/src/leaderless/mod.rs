@@ -1,7 +1,9 @@
-//! The nouns of leaderless tables: what is known of a row's writes ([`Version`]), what is shown of them, and what copies tell and send each other.
+//! The data model of leaderless tables: the write history of a row ([`Version`]), the value that readers see, and the
+//! messages that replicas exchange.
 //!
-//! Invariant: [`Version::join`] is commutative, associative and idempotent, and what is shown depends on the version alone. So copies that have joined the same
-//! writes, in any order and however often, show the same.
+//! Invariant: [`Version::join`] is commutative, associative and idempotent, and the visible row depends only on the
+//! version. Replicas that have joined the same writes therefore return the same row, regardless of order and
+//! repetition.
 
 mod clock;
 mod copy;
@@ -17,5 +19,5 @@ pub use copy::{Asked, Forget, Head, Item, Kind, Piece, RequestRecord, Role, Shap
 pub use shown::{Loss, Operation};
 pub use version::{Increment, MAX_SET_BYTES, Rules, Version, Writer};
 
-/// The constraint that a write is said to violate whose request was done before.
+/// The constraint name reported when a write repeats a request that was already executed.
 pub const REQUEST_CONSTRAINT: &str = "atoll_request_id";

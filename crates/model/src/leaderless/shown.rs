@@ -1,6 +1,7 @@
-//! What a table's rule shows of a row's concurrent writes, and what it discards.
+//! Conflict resolution: computes the visible row from concurrent writes and reports the values that are discarded.
 //!
-//! Invariant: every value that is shown was written to that column, or is a sum or a union of such; so a row keeps NOT NULL and each CHECK of one column.
+//! Invariant: every visible value was written to that column, or is a sum or union of such values. The row therefore
+//! satisfies NOT NULL and single-column CHECK constraints.
 
 use super::version::{Element, Share, Treatment, Write, is_same, saturated, total};
 use super::{Dot, Rules, Version, json};
@@ -8,48 +9,48 @@ use crate::{ColumnId, Conflict, Merge, Row, Value};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A write that was hidden, or some values of it, by one that did not know of it. Rows and values are JSON.
+/// A write whose values were partly or fully discarded in favor of a concurrent write. Rows and values are JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// The write.
+    /// The discarded write.
     pub dot: Dot,
-    /// What it was.
+    /// The write's operation.
     pub operation: Operation,
     /// The row's key.
     pub key: String,
-    /// The values that are discarded, by their columns' names; `None`: it was a DELETE.
+    /// The discarded values by column name, or `None` for a DELETE.
     pub lost: Option<BTreeMap<String, String>>,
-    /// The row that is shown.
+    /// The visible row.
     pub kept: Option<String>,
 }
 
 impl Loss {
-    /// Takes in what else is known to be lost of the same write.
+    /// Merges in further discarded values of the same write.
     pub fn join(&mut self, other: Loss) {
         if let Some((lost, more)) = self.lost.as_mut().zip(other.lost) {
             lost.extend(more);
         }
     }
 
-    /// The values that are discarded, as an object.
+    /// Returns the discarded values as a JSON object.
     pub fn lost_values(&self) -> Option<String> {
         self.lost.as_ref().map(json::object)
     }
 }
 
-/// What a write did.
+/// The operation that a write performed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    /// It made the row.
+    /// The write created the row.
     Insert,
-    /// It changed it.
+    /// The write changed the row.
     Update,
-    /// It deleted it.
+    /// The write deleted the row.
     Delete,
 }
 
 impl Operation {
-    /// Its name in SQL.
+    /// Returns the operation's SQL keyword.
     pub fn name(self) -> &'static str {
         match self {
             Operation::Insert => "INSERT",
@@ -60,7 +61,7 @@ impl Operation {
 }
 
 impl Version {
-    /// The row that readers get.
+    /// Returns the row that readers see, or `None` if it is deleted.
     pub fn shown(&self, rules: Rules<'_>) -> Option<Row> {
         let mut row = self.candidates(rules).last()?.row.clone()?;
         if !self.has_conflict() {
@@ -86,7 +87,7 @@ impl Version {
         Some(row)
     }
 
-    /// The writes from which the row that is shown is made; none if it is deleted.
+    /// Returns the writes that contribute to the visible row. Empty if the row is deleted.
     pub(super) fn candidates(&self, rules: Rules<'_>) -> impl Iterator<Item = &Write> {
         let living = || self.0.iter().filter(|write| write.row.is_some());
         let (life, last) = (self.0.iter().map(|write| write.life).max(), living().next_back().map(|write| write.dot));
@@ -98,26 +99,26 @@ impl Version {
         })
     }
 
-    /// The write whose value of a column is shown.
+    /// Returns the write that provides the visible value of `column`.
     pub(super) fn source(&self, rules: Rules<'_>, column: ColumnId) -> Option<&Write> {
         self.candidates(rules).max_by_key(|write| write.cell(column))
     }
 
-    /// The latest share of each site in each counter.
+    /// Returns the latest share of each site in each counter.
     pub(super) fn shares(&self, of: impl Fn(&Write) -> &Vec<Share>) -> Vec<Share> {
         let mut shares: Vec<Share> = self.0.iter().flat_map(of).copied().collect();
-        // A site has one share in a counter, but a record for each of its undos.
+        // A site has one share per counter, but one record per undo.
         let id = |share: &Share| (share.column, share.began.site, share.is_record().then_some(share.began.stamp));
         shares.sort_by_key(|share| (id(share), std::cmp::Reverse(share.stamp)));
         shares.dedup_by_key(|share| id(share));
         shares
     }
 
-    /// The elements of a set that no write has seen and left out, in order.
+    /// Returns the sorted elements of a set, excluding those that a write has seen and removed.
     pub(super) fn elements(&self, column: ColumnId) -> Vec<&Element> {
         let mut all: Vec<&Element> = self.0.iter().flat_map(|w| &w.elements).filter(|e| e.column == column).collect();
         if self.0.iter().any(|write| write.row.is_none()) {
-            // A replica that has forgotten the deleted row must show the same after a new INSERT.
+            // The result after a new INSERT must match that of a replica that has already purged the tombstone.
             all.retain(|element| !self.is_undone(element.dot));
         }
         all.sort_unstable();
@@ -137,7 +138,8 @@ impl Version {
         if others.is_empty() { Value::Null } else { Value::Text(json::array(&others)) }
     }
 
-    /// What is hidden of its writes. One of them that was overwritten by a write which saw it is no loss.
+    /// Returns the writes that conflict resolution has discarded. A write that was overwritten by a causally later one
+    /// does not count.
     pub fn losses(&self, rules: Rules<'_>) -> Vec<Loss> {
         let any = self.0.iter().find_map(|write| write.row.as_ref());
         let Some(any) = any.filter(|_| self.has_conflict()) else { return vec![] };
@@ -151,7 +153,7 @@ impl Version {
                 losses.extend(is_hidden.then(|| (write.dot, loss(write.dot, Operation::Delete, None))));
                 continue;
             };
-            // An undo of a deleted row carries no value that a client could miss.
+            // An undo on a deleted row carries no client-written value.
             if write.is_undo() && (shown.is_none() || self.0.iter().any(|other| other.follows_forgotten(write.dot))) {
                 continue;
             }
@@ -163,7 +165,7 @@ impl Version {
         losses.into_values().collect()
     }
 
-    /// The values of a write that are not shown, by the writes from which they are.
+    /// Returns the positions of the discarded columns of `write`, grouped by the write that set them.
     fn hidden(&self, rules: Rules<'_>, write: &Write, shown: Option<&Row>) -> BTreeMap<Dot, Vec<usize>> {
         let mut hidden: BTreeMap<Dot, Vec<usize>> = BTreeMap::new();
         let Some(row) = write.row.as_ref().filter(|_| rules.options.conflict != Conflict::Vector) else {
@@ -184,7 +186,8 @@ impl Version {
         hidden
     }
 
-    /// The loss of its last write, when the only copy that has it is given up. Of a row that is deleted nothing is left but `key`, the stored form of its key.
+    /// Reports the last write as lost, for use when the only replica that has it is abandoned. A deleted row is
+    /// identified by `key`, its storage key, because none of its values remain.
     pub fn given_up(&self, rules: Rules<'_>, key: &[u8]) -> Option<Loss> {
         let Write { dot, life, .. } = *self.0.last()?;
         let Some(row) = self.shown(rules) else {

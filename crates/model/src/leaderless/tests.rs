@@ -1,4 +1,5 @@
-//! The laws of versions, over histories of three copies whose clocks disagree; and what each rule shows of a conflict.
+//! Tests the algebraic laws of versions on histories of three replicas with skewed clocks, and the result of each
+//! conflict policy.
 
 use super::*;
 use crate::{
@@ -9,7 +10,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 use std::sync::Arc;
 
-/// `(k, a, b)`, and with `crdt` a counter and a set.
+/// Creates a table `(k, a, b)`, with an additional counter and set column for `crdt`.
 fn table(conflict: Conflict) -> Result<Arc<Table>> {
     let column = |name: &str, ty, merge| {
         let (name, missing) = (name.to_owned(), Value::Null);
@@ -30,10 +31,10 @@ fn table(conflict: Conflict) -> Result<Arc<Table>> {
 }
 
 fn rules(table: &Table) -> Rules<'_> {
-    Rules::of(table).expect("the table was made leaderless")
+    Rules::of(table).expect("the table should be leaderless")
 }
 
-/// The version after a site has changed what it shows, or a new row of zeros, at a time.
+/// Returns the version after `site` applies `change` at time `now` to the visible row, or to a new row of zeros.
 fn written(table: &Table, before: &Version, (site, now): (u32, u64), change: impl FnOnce(&mut Row)) -> Result<Version> {
     let zero = |column: &crate::Column| match column.ty {
         SqlType::Int8 => Value::Int8(0),
@@ -71,7 +72,7 @@ fn elements(texts: &[&str]) -> Value {
     Value::Array(texts.iter().map(|text| Value::Text((*text).to_owned())).collect())
 }
 
-/// The losses as the view has them.
+/// Formats the discarded writes as the system view shows them.
 fn losses(table: &Table, version: &Version) -> Vec<String> {
     let text = |loss: Loss| format!("{} {}", loss.operation.name(), loss.lost_values().unwrap_or_default());
     version.losses(rules(table)).into_iter().map(text).collect()
@@ -88,7 +89,7 @@ proptest! {
         let table = table(conflict)?;
         let mut copies = vec![Version::default(); 3];
         for (step, (at, what, other, now)) in steps.into_iter().enumerate() {
-            // Times are few, so that they tie and go back.
+            // The range of timestamps is small, so they collide and go backwards.
             let (before, by, value) = (&copies[at], (at as u32 + 1, now), step as i64 + 1);
             let after = match what {
                 0 | 1 => written(&table, before, by, set(1 + usize::from(what), value))?,
@@ -98,7 +99,7 @@ proptest! {
                 _ => joined(before, &copies[other]),
             };
             prop_assert_eq!(&joined(before, &after), &after);
-            prop_assert!(after.0.len() <= 3, "more siblings than copies");
+            prop_assert!(after.0.len() <= 3, "more siblings than replicas");
             copies[at] = after;
         }
         let [a, b, c] = [&copies[0], &copies[1], &copies[2]];
@@ -106,7 +107,7 @@ proptest! {
         prop_assert_eq!(joined(a, b), joined(b, a));
         let all = joined(&joined(a, b), c);
         prop_assert_eq!(&all, &joined(a, &joined(b, c)));
-        // To write what is shown changes nothing but the siblings.
+        // Writing back the visible row changes nothing except the siblings.
         if let Some(mut shown) = all.shown(rules(&table)) {
             let again = written(&table, &all, (1, 0), |_| {})?;
             if conflict == Conflict::Vector {
@@ -131,7 +132,7 @@ fn the_last_write_wins_column_by_column_and_never_mixes_two_inserts() -> Result<
     let gone = deleted(&t, &row, (2, 2))?;
     assert_eq!((shown(&joined(&one, &gone)), losses(&t, &joined(&one, &gone)).len()), (None, 2));
     let anew = joined(&one, &written(&t, &gone, (2, 3), set(1, 30))?);
-    assert_eq!(shown(&anew), Some((Some(30), Some(0))), "the update was of the row that is gone");
+    assert_eq!(shown(&anew), Some((Some(30), Some(0))), "the update applied to the deleted row");
     Ok(())
 }
 
@@ -180,7 +181,7 @@ fn an_insert_at_a_slow_clock_wins_over_the_deletion_that_its_copy_has_forgotten(
     Ok(())
 }
 
-/// The version after a site has added 1 to the counter and set a column, and the increment.
+/// Increments the counter and sets a column at `site`. Returns the new version and the increment.
 fn incremented(table: &Table, before: &Version, (site, now): (u32, u64)) -> Result<(Version, Increment)> {
     let mut row = before.shown(rules(table)).expect("the row exists");
     add(1)(&mut row);
@@ -214,9 +215,13 @@ fn an_undo_does_not_win_over_a_concurrent_delete() -> Result<()> {
         let merged = joined(&gone, &undo);
         assert_eq!((counter(&t, &merged), losses(&t, &merged)), (None, vec![]));
         assert_eq!(counter(&t, &written(&t, &merged, (2, 10), add(7))?), Some(7), "inserted after the undo");
-        assert_eq!(counter(&t, &joined(&written(&t, &gone, (3, 6), add(7))?, &undo)), Some(7), "inserted beside it");
+        assert_eq!(
+            counter(&t, &joined(&written(&t, &gone, (3, 6), add(7))?, &undo)),
+            Some(7),
+            "inserted concurrently with the undo"
+        );
     }
-    // This DELETE did not see the original request, which wins over it as any UPDATE does.
+    // This DELETE did not see the original request, so the request wins like any concurrent UPDATE.
     assert_eq!(counter(&t, &joined(&deleted(&t, &row, (3, 5))?, &undo)), Some(1));
     Ok(())
 }

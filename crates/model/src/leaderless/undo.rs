@@ -1,20 +1,21 @@
-//! Undoing the increment of a request that two replicas have both executed.
+//! Undoes the counter increment of a request that two replicas have both executed.
 //!
-//! An undo is a write that lowers its site's share of a counter. It also leaves a *record* among its `taken` shares,
-//! under a site id that no site has: `began` is the undone write, `stamp` the undo, and `sum` the amount. Releases that
-//! know no such records pass them on and otherwise ignore them.
+//! An undo is a write that reduces its site's share of a counter. It also adds a *record* to its `taken` shares, under
+//! a site ID that no real site has. In a record, `began` identifies the undone write, `stamp` identifies the undo, and
+//! `sum` is the amount. Older releases propagate these records but otherwise ignore them.
 //!
-//! Invariant: an undo never wins over a DELETE by itself, and an increment that a DELETE has removed is not subtracted
-//! a second time.
+//! Invariant: an undo alone never wins over a DELETE, and an increment that a DELETE has removed is not subtracted a
+//! second time.
 
 use super::version::{Share, Treatment, Write, seen_by, total};
 use super::{Dot, Increment, Rules, Version, Writer};
 use crate::{Merge, Result, SiteId};
 
-/// Set in the site id of a record.
+/// The bit that is set in the site ID of an undo record.
 const RECORD_BIT: u32 = 1 << 31;
 
-/// A record is kept in case a concurrent DELETE arrives: for this many microseconds, and this many for each row.
+/// How long an undo record is retained in case a concurrent DELETE arrives, in microseconds. At most `MAX_RECORDS` are
+/// retained per row.
 const RECORD_TTL: u64 = 24 * 3600 * 1_000_000;
 const MAX_RECORDS: usize = 64;
 
@@ -23,12 +24,13 @@ fn record_site(site: SiteId) -> SiteId {
 }
 
 impl Share {
-    /// Whether this is the record of an undo rather than a share.
+    /// Returns true if this is an undo record rather than a counter share.
     pub(super) fn is_record(&self) -> bool {
         self.began.site.0 & RECORD_BIT != 0
     }
 
-    /// Whether this records the undo of an increment that a DELETE removed with `deleted`, unaware of the undo.
+    /// Returns true if this records the undo of an increment that a concurrent DELETE has also removed, as part of
+    /// `deleted`.
     pub(super) fn undoes_part_of(&self, deleted: &Share) -> bool {
         !deleted.is_record()
             && self.column == deleted.column
@@ -54,13 +56,14 @@ pub(super) fn prune_records(taken: &mut Vec<Share>, now: u64) {
 }
 
 impl Version {
-    /// Undoes an increment that the writer's site made. Returns false if the increment no longer counts.
+    /// Undoes an increment made by the writer's site. Returns false if the increment no longer contributes to the
+    /// counter.
     ///
     /// # Errors
     /// As for [`Version::write`].
     pub fn undo(&mut self, rules: Rules<'_>, writer: Writer, increment: &Increment) -> Result<bool> {
         let Some(row) = self.without(rules, increment) else { return Ok(false) };
-        // Concurrent DELETEs are not overwritten: they take effect if the duplicate was all that kept the row.
+        // Keep concurrent DELETEs. They take effect if only the duplicate kept the row alive.
         let (deletions, replaced): (Vec<Write>, Vec<Write>) =
             self.0.iter().cloned().partition(|write| write.row.is_none() && write.dot.site != writer.site);
         let (dot, _) = self.write(rules, writer, Some(row))?;
@@ -73,14 +76,14 @@ impl Version {
         Ok(true)
     }
 
-    /// Whether a write was a duplicate that has been undone.
+    /// Returns true if the write `dot` was a duplicate that has been undone.
     pub(super) fn is_undone(&self, dot: Dot) -> bool {
         let began = Dot { stamp: dot.stamp, site: record_site(dot.site) };
         self.0.iter().flat_map(|write| &write.taken).any(|record| record.began == began)
     }
 
-    /// Whether the row is deleted although undos are concurrent with its DELETEs. That is so if the undos carry
-    /// nothing but what a DELETE saw or a duplicate wrote.
+    /// Returns true if the row is deleted despite undos that are concurrent with its DELETEs. This is the case if the
+    /// undos only carry values that a DELETE saw or that a duplicate wrote.
     pub(super) fn stays_deleted(&self, rules: Rules<'_>) -> bool {
         let deletions = || self.0.iter().filter(|write| write.row.is_none());
         let is_gone = |dot: Dot| self.is_undone(dot) || deletions().any(|deletion| deletion.saw(dot));

@@ -1,9 +1,10 @@
-//! The version of a row: those of its writes that no other has seen.
+//! The version of a row: the set of its writes that no other write has superseded.
 //!
-//! A write carries the whole row and a version vector of what it saw (a dotted version vector: Preguiça et al., 2010), and takes the place of all that. Joining two
-//! versions is then the same for every table; [what is shown](super::shown) of several writes is the table's rule.
+//! Each write carries the whole row and a version vector of the writes that it has seen, which it supersedes (a dotted
+//! version vector; Preguiça et al., 2010). Joining two versions therefore works the same for every table. Only
+//! [conflict resolution](super::resolution) depends on the table's policy.
 //!
-//! Invariant: no write of a version has seen another one of it, and they are in the order of their dots.
+//! Invariant: the writes of a version are mutually concurrent and sorted by dot.
 
 use super::undo::prune_records;
 use super::{Clock, Dot};
@@ -11,42 +12,44 @@ use crate::{Column, ColumnId, Conflict, Error, ErrorKind, Leaderless, Merge, Res
 use crate::{SiteId, Table, Value};
 use serde::{Deserialize, Serialize};
 
-/// Bytes of the elements of one set at most.
+/// The maximum total size of the elements of a set, in bytes.
 pub const MAX_SET_BYTES: usize = 64 << 10;
 
-/// The writes of a row that are concurrent; mostly there is one. `R` is the form in which they carry the row.
+/// The concurrent writes of a row, usually just one. `R` is the representation of the row data.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Version<R = Row>(pub(super) Vec<Write<R>>);
 
-/// One write, which never changes once it is made.
+/// One immutable write.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Write<R = Row> {
     pub(super) dot: Dot,
-    /// Of other sites: it saw all earlier writes of its own. For the site of [`Dot::ZERO`]: [`Writer::forgotten`].
+    /// The writes of other sites that this write has seen. It has implicitly seen all earlier writes of its own site.
+    /// The entry for the site of [`Dot::ZERO`] holds [`Writer::purged_stamp`].
     pub(super) saw: Clock,
-    /// The INSERT that it goes back to; of a DELETE its own dot.
+    /// The dot of the INSERT that created the row. For a DELETE, its own dot.
     pub(super) life: Dot,
-    /// `None`: it is a DELETE.
+    /// The row, or `None` for a DELETE.
     pub(super) row: Option<R>,
-    /// The writes from which values are, where that is not `life`.
+    /// The write that last set each column, where that differs from `life`.
     cells: Vec<(ColumnId, Dot)>,
     pub(super) counted: Vec<Share>,
-    /// Shares as a DELETE has found them, and the records of [undos](super::undo).
+    /// The counter shares that a DELETE removed, and the records of [undos](super::undo).
     pub(super) taken: Vec<Share>,
     pub(super) elements: Vec<Element>,
 }
 
-/// What one site has added to a counter. Only that site changes it, so the later of two has all of the earlier.
+/// The total that one site has added to a counter. Only that site changes it, so a later share includes every earlier
+/// one.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Share {
     pub(super) column: ColumnId,
-    /// With which write the site began to count. After a deletion is forgotten it begins again.
+    /// The site's first write to the counter. A new share starts after a tombstone is purged.
     pub(super) began: Dot,
     pub(super) stamp: u64,
     pub(super) sum: i128,
 }
 
-/// An element of a set, and a write that has added it.
+/// An element of a set and the write that added it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Element {
     pub(super) column: ColumnId,
@@ -54,7 +57,7 @@ pub(super) struct Element {
     pub(super) dot: Dot,
 }
 
-/// What a write has added to a counter: enough to take it back.
+/// The change that a write made to a counter, with enough information to undo it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Increment {
     pub(super) column: ColumnId,
@@ -63,25 +66,25 @@ pub struct Increment {
     pub(super) by: i128,
 }
 
-/// A copy that writes.
+/// The replica that performs a write.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer {
-    /// Its site.
+    /// The replica's site.
     pub site: SiteId,
-    /// What its clock shows.
+    /// The current time on the replica's clock.
     pub now: u64,
-    /// The highest stamp among the deletions that it has forgotten.
+    /// The highest stamp of any tombstone that the replica has purged.
     pub forgotten: u64,
 }
 
-/// A leaderless table, as its rows' versions need it.
+/// The table definition and options needed to interpret the row versions of a leaderless table.
 #[derive(Clone, Copy)]
 pub struct Rules<'a> {
     pub(super) table: &'a Table,
     pub(super) options: &'a Leaderless,
 }
 
-/// What becomes of a column's values.
+/// The way in which concurrent values of a column are resolved.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Treatment {
     Key,
@@ -91,12 +94,12 @@ pub(super) enum Treatment {
 }
 
 impl<'a> Rules<'a> {
-    /// Those of a table, if it is leaderless.
+    /// Returns the rules of a table, or `None` if it is not leaderless.
     pub fn of(table: &'a Table) -> Option<Rules<'a>> {
         Some(Rules { table, options: table.leaderless()? })
     }
 
-    /// Has a row be as it is stored: sets in order and without repetitions, and no siblings.
+    /// Converts a row to its stored form by sorting and deduplicating sets and clearing the siblings column.
     pub fn normalise(self, row: &mut Row) {
         for (at, _, treatment) in self.columns() {
             match (treatment, &mut row[at]) {
@@ -130,12 +133,12 @@ impl<R> Write<R> {
         dot.stamp <= if dot.site == self.dot.site { self.dot.stamp } else { self.saw.get(dot.site) }
     }
 
-    /// Whether it was made where a deletion was forgotten already.
+    /// Returns true if this write was made on a replica that had already purged the tombstone of `deletion`.
     pub(super) fn follows_forgotten(&self, deletion: Dot) -> bool {
         deletion.stamp <= self.saw.get(Dot::ZERO.site)
     }
 
-    /// The write from which its value of a column is.
+    /// Returns the dot of the write that last set `column`.
     pub(super) fn cell(&self, column: ColumnId) -> Dot {
         self.cells.iter().find(|(id, _)| *id == column).map_or(self.life, |(_, dot)| *dot)
     }
@@ -148,17 +151,17 @@ impl<R> Default for Version<R> {
 }
 
 impl<R> Version<R> {
-    /// Of a row that has none, as all copies have had it from the beginning.
+    /// Returns the version of an unversioned row, which all replicas have had from the start.
     pub fn initial(row: R) -> Self {
         let (dot, life, saw) = (Dot::ZERO, Dot::ZERO, Clock::default());
         let (cells, counted, taken, elements) = (vec![], vec![], vec![], vec![]);
         Version(vec![Write { dot, saw, life, row: Some(row), cells, counted, taken, elements }])
     }
 
-    /// The same with its rows in another form.
+    /// Converts the row data of every write with `convert`.
     ///
     /// # Errors
-    /// Those of `convert`.
+    /// Returns the first error from `convert`.
     pub fn map<S>(&self, mut convert: impl FnMut(&R) -> Result<S>) -> Result<Version<S>> {
         let write = |write: &Write<R>| {
             Ok(Write {
@@ -175,17 +178,17 @@ impl<R> Version<R> {
         self.0.iter().map(write).collect::<Result<_>>().map(Version)
     }
 
-    /// Whether it has writes that did not know of each other. Otherwise what is shown is the row of its one write.
+    /// Returns true if there are concurrent writes. Otherwise the visible row is that of the only write.
     pub fn has_conflict(&self) -> bool {
         self.0.len() > 1
     }
 
-    /// The highest stamp in it.
+    /// Returns the highest stamp of any write.
     pub fn stamp(&self) -> u64 {
         self.0.last().map_or(0, |write| write.dot.stamp)
     }
 
-    /// Takes in another version of the same row. Whether that has changed it.
+    /// Merges another version of the same row into this one. Returns true if this version changed.
     pub fn join(&mut self, other: Version<R>) -> bool {
         let mut has_changed = false;
         for write in other.0 {
@@ -202,7 +205,7 @@ impl<R> Version<R> {
 }
 
 impl Version {
-    /// Accounts for values of counters and sets that no write has made: of rows and columns that were there from the beginning.
+    /// Adds CRDT state for counter and set values that no write produced, such as initial rows and column defaults.
     #[must_use]
     pub fn completed(mut self, rules: Rules<'_>) -> Version {
         for write in &mut self.0 {
@@ -223,13 +226,14 @@ impl Version {
         self
     }
 
-    /// Has a site write the row, or delete it. The answer is the write's dot, and what it adds to counters.
+    /// Records a write of `row`, or a DELETE if it is `None`. Returns the write's dot and its counter increments.
     ///
     /// # Errors
-    /// `NotNullViolation`, `ProgramLimit`: of a set.
+    /// `NotNullViolation` if a set contains NULL. `ProgramLimit` if a set is too large.
     pub fn write(&mut self, rules: Rules<'_>, writer: Writer, row: Option<Row>) -> Result<(Dot, Vec<Increment>)> {
         let Writer { site, now, forgotten } = writer;
-        // A row without a version may have had one: the write must win over its deletion, which other copies may still have.
+        // A row without a version may have had a purged tombstone. The write must win over it, because other replicas
+        // may still have it.
         let forgotten = if self.0.is_empty() { forgotten } else { 0 };
         let dot = Dot { stamp: now.max(self.stamp().max(forgotten) + 1), site };
         let mut saw = seen_by(&self.0, site);
@@ -257,7 +261,7 @@ impl Version {
         Ok((dot, increments))
     }
 
-    /// The row as it would be without an increment, if that still counts.
+    /// Returns the visible row with `increment` subtracted, or `None` if the increment no longer contributes to it.
     pub(super) fn without(&self, rules: Rules<'_>, increment: &Increment) -> Option<Row> {
         let is_its = |share: &&Share| share.column == increment.column && share.began == increment.began;
         self.shares(|write| &write.counted).iter().find(is_its)?;
@@ -269,7 +273,8 @@ impl Version {
         Some(row)
     }
 
-    /// A value that stays was not written. But an UPDATE that changes nothing is meant to say what the row is.
+    /// Returns the write that last set each column after a write of `row`. Unchanged columns keep their previous dot,
+    /// except that an UPDATE which changes nothing counts as writing all columns.
     fn cells_after(&self, rules: Rules<'_>, dot: Dot, before: &Row, row: &Row) -> Vec<(ColumnId, Dot)> {
         let restates = before.iter().zip(row).all(|(old, new)| is_same(old, new));
         let cell = |(at, column): (usize, ColumnId)| match self.source(rules, column) {
@@ -279,22 +284,21 @@ impl Version {
         rules.treated(Treatment::Replaced).map(cell).collect()
     }
 
-    /// From which writes the elements of a row's sets are.
+    /// Returns the elements of the sets in `row`, each tagged with the write that added it.
     fn elements_after(&self, rules: Rules<'_>, dot: Dot, row: &Row) -> Result<Vec<Element>> {
         let mut after = vec![];
         for (at, column) in rules.treated(Treatment::Merged(Merge::Set)) {
             let name = &rules.table.columns[at].name;
-            let null =
-                || Error::new(ErrorKind::NotNullViolation, format!("set \"{name}\" cannot have NULL as an element"));
+            let null = || Error::new(ErrorKind::NotNullViolation, format!("set \"{name}\" cannot contain NULL"));
             let wanted: Vec<&str> = texts(&row[at]).collect::<Option<_>>().ok_or_else(null)?;
             let before = self.elements(column);
             let had = |text: &str| before.binary_search_by(|element| element.text.as_str().cmp(text)).ok();
-            // Sets that were united may be larger, and can still be made smaller.
+            // A merged set may exceed the limit, so removing elements is always allowed.
             if wanted.iter().map(|text| text.len() + 1).sum::<usize>() > MAX_SET_BYTES
                 && wanted.iter().any(|text| had(text).is_none())
             {
-                let message = format!("set \"{name}\" would have more than {MAX_SET_BYTES} bytes");
-                return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Make each element a row."));
+                let message = format!("set \"{name}\" would exceed {MAX_SET_BYTES} bytes");
+                return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Store each element in a separate row."));
             }
             let added = wanted.iter().filter(|text| had(text).is_none());
             after.extend(added.map(|text| Element { column, text: (*text).to_owned(), dot }));
@@ -305,13 +309,13 @@ impl Version {
     }
 }
 
-/// The version vector of a write at `site` that replaces these writes.
+/// Returns the version vector of a write at `site` that supersedes `replaced`.
 pub(super) fn seen_by(replaced: &[Write], site: SiteId) -> Clock {
     let seen = replaced.iter().flat_map(|write| write.saw.iter().chain([(write.dot.site, write.dot.stamp)]));
     seen.filter(|(other, _)| *other != site).collect()
 }
 
-/// Adds to the writing site's shares what it takes for the counters to have the row's values.
+/// Adjusts the writing site's shares so that each counter has its value in `row`. Returns the increments.
 fn count(rules: Rules<'_>, write: &mut Write, before: Option<&Row>, row: &Row) -> Vec<Increment> {
     let (dot, mut increments) = (write.dot, vec![]);
     for (at, column) in rules.treated(Treatment::Merged(Merge::Counter)) {
@@ -331,7 +335,7 @@ fn count(rules: Rules<'_>, write: &mut Write, before: Option<&Row>, row: &Row) -
     increments
 }
 
-/// The value of a counter.
+/// Computes the value of a counter.
 pub(super) fn total(column: ColumnId, counted: &[Share], taken: &[Share]) -> i128 {
     let undone = |deleted: &Share| taken.iter().filter(|t| t.undoes_part_of(deleted)).map(|t| t.sum).sum::<i128>();
     let gone = |share: &Share| {
@@ -344,12 +348,12 @@ pub(super) fn saturated(sum: i128) -> Value {
     Value::Int8(i64::try_from(sum).unwrap_or(if sum < 0 { i64::MIN } else { i64::MAX }))
 }
 
-/// Equality under which NaN is itself.
+/// Compares two values for equality, treating NaN as equal to itself.
 pub(super) fn is_same(a: &Value, b: &Value) -> bool {
     a == b || a.matches(b)
 }
 
-/// The elements of an array; `None` for each that is NULL.
+/// Iterates over the elements of a text array, yielding `None` for NULL.
 fn texts(value: &Value) -> impl Iterator<Item = Option<&str>> {
     let items = if let Value::Array(items) = value { items.as_slice() } else { &[] };
     items.iter().map(text)

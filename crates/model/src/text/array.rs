@@ -1,25 +1,25 @@
-//! Arrays in text: `{1,2,NULL,"a b",{…}}`.
+//! The text format of arrays: `{1,2,NULL,"a b",{…}}`.
 //!
-//! Invariant: quoting is PostgreSQL's: an element is quoted exactly when it is empty, reads as NULL, or holds a brace,
-//! quote, backslash, comma or white space.
+//! Invariant: as in PostgreSQL, an element is quoted if and only if it is empty, spells NULL, or contains a brace,
+//! quote, backslash, comma or whitespace.
 
 use super::{excerpt, parse_in, to_text_in};
 use crate::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
 
-/// Deepest nesting, as in PostgreSQL.
+/// The maximum number of dimensions, as in PostgreSQL.
 const MAX_DEPTH: usize = 6;
 
 fn malformed(text: &str, why: &str) -> Error {
     Error::new(ErrorKind::InvalidText, format!("malformed array literal: \"{}\"", excerpt(text))).detail(why)
 }
 
-/// Reads an array whose elements are of the type `item`, for a session in this time zone.
+/// Parses an array with elements of type `item`, using the given session time zone.
 ///
 /// # Errors
-/// 22P02, and what reading an element gives.
+/// 22P02, or any error from parsing an element.
 pub fn parse_array(item: &SqlType, text: &str, zone: &Zone) -> Result<Vec<Value>> {
     let mut reader = Reader { text, rest: text.trim_ascii(), zone, budget: TextBudget::default() };
-    // Explicit bounds (`[0:2]={…}`) are read over: subscripts always start at one here.
+    // Skip explicit bounds (`[0:2]={…}`). Subscripts always start at 1.
     if reader.rest.starts_with('[') {
         let Some((_, body)) = reader.rest.split_once('=') else {
             return Err(malformed(text, "Missing \"=\" after array dimensions."));
@@ -99,7 +99,7 @@ impl Reader<'_> {
         let mut raw = String::new();
         let quoted = self.eat('"');
         let mut escaped = false;
-        // Bytes of `raw` that are not trailing unquoted white space.
+        // The length of `raw` without trailing unquoted whitespace.
         let mut kept = 0;
         let mut chars = self.rest.char_indices();
         let end = loop {
@@ -157,7 +157,7 @@ pub(super) fn write_array(item: &SqlType, items: &[Value], zone: &Zone, out: &mu
     out.push(b'}');
 }
 
-/// Writes the text of one array element, quoted where it must be.
+/// Writes the text of one array element, quoting it if necessary.
 pub fn write_quoted_element(text: &[u8], out: &mut Vec<u8>) {
     let special = |b: &u8| matches!(b, b'{' | b'}' | b'"' | b'\\' | b',' | b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c);
     if !text.is_empty() && !text.eq_ignore_ascii_case(b"null") && !text.iter().any(special) {

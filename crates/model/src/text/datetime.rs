@@ -1,7 +1,8 @@
-//! Dates and times in text, in the proleptic Gregorian calendar.
+//! Parsing and formatting of dates and times in the proleptic Gregorian calendar.
 //!
-//! Invariant: counts are since 1970-01-01, days in an `i32` and microseconds in an `i64`; what does not fit is an error,
-//! never a wrapped number. Days and civil dates convert by Hinnant's `chrono`-compatible algorithms for any year.
+//! Invariant: values count from 1970-01-01, as days in an `i32` or microseconds in an `i64`. Overflow is an error and
+//! never wraps. Conversion between days and civil dates uses Hinnant's `chrono`-compatible algorithms, which work for
+//! any year.
 
 use super::{excerpt, number::write_int};
 use crate::zone::offset_text;
@@ -16,10 +17,10 @@ const MICROS_PER_SECOND: i64 = 1_000_000;
 const MICROS_PER_DAY: i64 = 86_400 * MICROS_PER_SECOND;
 /// PostgreSQL's dates, from 4714-11-24 BC to 5874897-12-31, as days since 1970.
 pub const DATES: RangeInclusive<i64> = -2_440_588..=2_145_042_905;
-/// Timestamps, from the start of the first of these days to what microseconds can count.
+/// The supported timestamps: from the start of the first supported date to the limit of an `i64` of microseconds.
 pub const TIMESTAMPS: RangeInclusive<i64> = -2_440_588 * MICROS_PER_DAY..=i64::MAX;
 
-/// Days since 1970-01-01 of a date; years before 1 count 0, -1 ….
+/// Converts a civil date to days since 1970-01-01. Years before 1 are numbered 0, -1 and so on.
 pub fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
     let y = year - i64::from(month <= 2);
     let era = y.div_euclid(400);
@@ -50,15 +51,15 @@ fn days_in_month(year: i64, month: u32) -> u32 {
     }
 }
 
-/// Why a text is no date or time.
+/// The reason why a date or time could not be parsed.
 enum Flaw {
-    /// It does not have the form.
+    /// The text is malformed.
     Syntax,
-    /// A field is outside its range.
+    /// A field is out of range.
     Range,
-    /// A time zone that is not known here.
+    /// The time zone is unknown.
     Zone(String),
-    /// Something that is read by PostgreSQL and refused here.
+    /// The input is valid in PostgreSQL but not supported by Atoll.
     Refused(&'static str),
 }
 
@@ -75,14 +76,14 @@ impl Flaw {
             ),
             Flaw::Zone(zone) => {
                 Error::new(ErrorKind::InvalidParameterValue, format!("time zone \"{}\" not recognized", excerpt(&zone)))
-                    .hint("Give the zone's full name, such as Europe/Berlin, or the offset from UTC, such as +02.")
+                    .hint("Specify the zone's full name, such as Europe/Berlin, or its offset from UTC, such as +02.")
             }
             Flaw::Refused(why) => Error::unsupported(format!("{type_name} \"{}\": {why}", excerpt(text))),
         }
     }
 }
 
-/// What a text said: a date, a time of day, whose clocks showed them.
+/// The date, time of day and UTC offset found in the input.
 #[derive(Default)]
 struct Moment {
     days: Option<i64>,
@@ -90,13 +91,13 @@ struct Moment {
     offset: Option<Offset>,
 }
 
-/// How far clocks are ahead of UTC: by so many seconds, or as a zone's are.
+/// A UTC offset, given as seconds east of UTC or as a named zone.
 enum Offset {
     Seconds(i64),
     Of(Zone),
 }
 
-/// A text cut into the pieces that dates and times are written with.
+/// A cursor over date and time input.
 struct Scanner<'a> {
     rest: &'a [u8],
 }
@@ -118,7 +119,7 @@ impl<'a> Scanner<'a> {
         self.rest = rest;
         run
     }
-    /// A number of at most nine digits, and how many they were.
+    /// Reads a number of at most nine digits. Returns its value and digit count.
     fn number(&mut self) -> Result<(i64, usize), Flaw> {
         let digits = self.run(|b| b.is_ascii_digit());
         match digits.len() {
@@ -129,7 +130,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Exactly `YYYY-MM-DD`, the form that nearly every date comes in.
+/// Parses exactly `YYYY-MM-DD`, by far the most common date format.
 fn iso_date(bytes: &[u8]) -> Option<(i64, u32, u32)> {
     let &[y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = bytes else { return None };
     let digit = |b: u8| b.is_ascii_digit().then(|| u32::from(b - b'0'));
@@ -151,7 +152,7 @@ fn checked_days(year: i64, month: i64, day: i64, bc: bool) -> Result<i64, Flaw> 
     if DATES.contains(&days) { Ok(days) } else { Err(Flaw::Range) }
 }
 
-/// Whether a text ends with BC or AD.
+/// Returns true if the text ends with BC or AD.
 fn ends_with_era(body: &[u8]) -> bool {
     let era = body.get(body.len().saturating_sub(3)..).unwrap_or_default();
     era.eq_ignore_ascii_case(b" bc") || era.eq_ignore_ascii_case(b" ad")
@@ -177,7 +178,7 @@ fn moment(text: &str, order: DateOrder) -> Result<Moment, Flaw> {
     general(body, order)
 }
 
-/// Any other order of date, time, zone and era.
+/// Parses any arrangement of date, time, zone and era that the ISO fast path does not handle.
 fn general(body: &[u8], order: DateOrder) -> Result<Moment, Flaw> {
     let word = String::from_utf8_lossy(body).to_ascii_lowercase();
     match word.as_str() {
@@ -192,7 +193,7 @@ fn general(body: &[u8], order: DateOrder) -> Result<Moment, Flaw> {
     let era = if ends_with_era(body) { 3 } else { 0 };
     let mut scanner = Scanner { rest: &body[..body.len() - era] };
     let mut found = Moment::default();
-    // Numbers with their digits; the named month with its place among them.
+    // The numeric fields with their digit counts, and the named month with its position among them.
     let mut fields: Vec<(i64, usize)> = Vec::new();
     let mut months: Option<(usize, i64)> = None;
     let mut slashed = false;
@@ -230,7 +231,7 @@ fn general(body: &[u8], order: DateOrder) -> Result<Moment, Flaw> {
                 }
                 let _ = scanner.eat(b'-') || scanner.eat(b'/') || scanner.eat(b'.');
             } else if is_weekday(&name) {
-                // It is not compared with the date, as in PostgreSQL.
+                // As in PostgreSQL, the weekday is not checked against the date.
             } else if found.micros.is_some() {
                 named_zone(&name, &mut scanner, &mut found)?;
             } else {
@@ -293,13 +294,13 @@ fn month_named(name: &str) -> Option<i64> {
     Some(at as i64 + 1)
 }
 
-/// `HH:MM[:SS[.ffffff]]`.
+/// Parses `HH:MM[:SS[.ffffff]]`.
 fn time_of_day(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
     let (hour, _) = scanner.number()?;
     if !scanner.eat(b':') {
         return Err(Flaw::Syntax);
     }
-    // PostgreSQL takes `03:` for `03:00`, and `03:04:` for `03:04:00`.
+    // PostgreSQL accepts `03:` as `03:00`, and `03:04:` as `03:04:00`.
     let minute = if scanner.peek().is_some_and(|b| b.is_ascii_digit()) { scanner.number()?.0 } else { 0 };
     let mut micros = 0;
     if scanner.eat(b':') && scanner.peek().is_some_and(|b| b.is_ascii_digit()) {
@@ -319,13 +320,13 @@ fn time_of_day(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw
     Ok(())
 }
 
-/// Microseconds of the digits after a point, rounded.
+/// Converts the digits after the decimal point to microseconds, with rounding.
 pub(super) fn fraction(digits: &[u8]) -> i64 {
     let six = (0..6).fold(0, |n, i| n * 10 + digits.get(i).map_or(0, |d| i64::from(d - b'0')));
     six + i64::from(digits.get(6).is_some_and(|d| *d >= b'5'))
 }
 
-/// What may follow the time of an ISO timestamp: AM/PM and a zone.
+/// Parses the optional AM/PM marker and time zone after the time of an ISO timestamp.
 fn tail(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
     loop {
         scanner.run(|b| b == b' ');
@@ -341,7 +342,7 @@ fn tail(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
     }
 }
 
-/// AM, PM or a zone, whose name begins like this.
+/// Parses AM, PM or a time zone name. `name` is the alphabetic prefix that has already been read.
 fn named_zone(name: &str, scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
     let rest = String::from_utf8_lossy(scanner.run(|b| !matches!(b, b' ' | b','))).into_owned();
     match name {
@@ -363,7 +364,7 @@ fn named_zone(name: &str, scanner: &mut Scanner<'_>, found: &mut Moment) -> Resu
     Ok(())
 }
 
-/// `Z`, `±HH`, `±HHMM`, `±HH:MM[:SS]`.
+/// Parses `Z`, `±HH`, `±HHMM` or `±HH:MM[:SS]`.
 fn zone(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
     if scanner.eat(b'Z') || scanner.eat(b'z') {
         found.offset = Some(Offset::Seconds(0));
@@ -395,27 +396,28 @@ fn zone(scanner: &mut Scanner<'_>, found: &mut Moment) -> Result<(), Flaw> {
     Ok(())
 }
 
-/// `date`, as days since 1970-01-01, in the order of a session's dates. A time of day after it is ignored.
+/// Parses a `date` into days since 1970-01-01, using the session's field order. A trailing time of day is ignored.
 ///
 /// # Errors
-/// 22007, 22008; 0A000 for infinities and words that need a clock.
+/// 22007 or 22008. 0A000 for infinities and for words such as `today` that depend on the clock.
 pub fn parse_date(text: &str, zone: &Zone) -> Result<i32> {
     let days = moment(text, zone.dates().order).and_then(|m| m.days.ok_or(Flaw::Syntax));
-    // `checked_days` has seen to it that the number fits.
+    // `checked_days` guarantees that the value fits.
     days.map(|d| d as i32).map_err(|f| f.error("date", text))
 }
 
-/// `time`, as microseconds since midnight.
+/// Parses a `time` into microseconds since midnight.
 ///
 /// # Errors
 /// As [`parse_date`].
 pub fn parse_time(text: &str) -> Result<i64> {
-    // Which date stands beside the time makes no difference.
+    // Any date in the input is ignored, so the field order does not matter.
     let micros = moment(text, DateOrder::Mdy).and_then(|m| m.micros.ok_or(Flaw::Syntax));
     micros.and_then(|m| if m > MICROS_PER_DAY { Err(Flaw::Range) } else { Ok(m) }).map_err(|f| f.error("time", text))
 }
 
-/// `timestamp`, as microseconds since 1970-01-01 00:00. A zone is ignored, as in PostgreSQL.
+/// Parses a `timestamp` into microseconds since 1970-01-01 00:00. A time zone in the input is ignored, as in
+/// PostgreSQL.
 ///
 /// # Errors
 /// As [`parse_date`].
@@ -425,10 +427,11 @@ pub fn parse_timestamp(text: &str, zone: &Zone) -> Result<i64> {
         .map_err(|f| f.error("timestamp", text))
 }
 
-/// `timestamptz`, as microseconds since 1970-01-01 00:00 UTC. A text that names no zone is of this one.
+/// Parses a `timestamptz` into microseconds since 1970-01-01 00:00 UTC. Input without a time zone is interpreted in
+/// `zone`.
 ///
 /// # Errors
-/// As [`parse_date`]; 22023 for the names of zones that there are not.
+/// As [`parse_date`], and 22023 for an unknown time zone name.
 pub fn parse_timestamptz(text: &str, zone: &Zone) -> Result<i64> {
     let read = |found: Moment| {
         let local = micros(&found).ok_or_else(|| without(&found))?;
@@ -442,29 +445,29 @@ pub fn parse_timestamptz(text: &str, zone: &Zone) -> Result<i64> {
     moment(text, zone.dates().order).and_then(read).map_err(|f| f.error("timestamp with time zone", text))
 }
 
-/// Whether what a text means as a `timestamptz` depends on whose clocks it speaks of.
+/// Returns true if the value of `text` as a `timestamptz` depends on the session time zone.
 pub fn is_local(text: &str) -> bool {
     moment(text, DateOrder::Mdy).is_ok_and(|found| found.days.is_some() && found.offset.is_none())
 }
 
-/// Whether the order of dates decides which date a text means, or whether it means one.
+/// Returns true if the value or validity of `text` as a date depends on the session's field order.
 pub fn is_ordered(text: &str) -> bool {
     let read = |order| moment(text, order).ok().map(|found| found.days);
     let mdy = read(DateOrder::Mdy);
     mdy != read(DateOrder::Dmy) || mdy != read(DateOrder::Ymd)
 }
 
-/// Microseconds on the clocks that a text speaks of; `None`: it has no date, or too late a one.
+/// Returns the local timestamp in microseconds, or `None` if there is no date or the value overflows.
 fn micros(found: &Moment) -> Option<i64> {
     found.days?.checked_mul(MICROS_PER_DAY)?.checked_add(found.micros.unwrap_or(0))
 }
 
-/// Why a text is no timestamp, although it is a date or a time.
+/// Returns the error for a parsed date or time that is not a valid timestamp.
 fn without(found: &Moment) -> Flaw {
     if found.days.is_none() { Flaw::Syntax } else { Flaw::Range }
 }
 
-/// Writes `YYYY-MM-DD`, with ` BC` where it is due, or a date in the session's own form.
+/// Writes a date in the session's style. The ISO style is `YYYY-MM-DD`, followed by ` BC` if needed.
 pub fn write_date(days: i32, zone: &Zone, out: &mut Vec<u8>) {
     if zone.dates().form != DateForm::Iso {
         return styles::write(zone.dates(), i64::from(days), None, "", out);
@@ -474,7 +477,7 @@ pub fn write_date(days: i32, zone: &Zone, out: &mut Vec<u8>) {
     }
 }
 
-/// Writes the date and says whether it is before the common era.
+/// Writes `YYYY-MM-DD` and returns true if the date is BC.
 fn write_civil(days: i64, out: &mut Vec<u8>) -> bool {
     let (year, month, day) = civil_from_days(days);
     let bc = year <= 0;
@@ -493,12 +496,12 @@ fn write_civil(days: i64, out: &mut Vec<u8>) -> bool {
     bc
 }
 
-/// Two digits of a number below 100.
+/// Writes a number below 100 as two digits.
 pub(super) fn two(n: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(&[b'0' + (n / 10 % 10) as u8, b'0' + (n % 10) as u8]);
 }
 
-/// `.ffffff` without trailing zeros; nothing when there is no fraction.
+/// Writes `.ffffff` without trailing zeros, or nothing if the fraction is zero.
 pub(super) fn write_fraction(micros: i64, out: &mut Vec<u8>) {
     if micros == 0 {
         return;
@@ -516,7 +519,7 @@ pub(super) fn write_fraction(micros: i64, out: &mut Vec<u8>) {
 
 /// Writes `HH:MM:SS[.ffffff]`.
 pub fn write_time(micros: i64, out: &mut Vec<u8>) {
-    // A time is between 0 and 24 hours; anything else is a defect elsewhere and still must not panic.
+    // A time outside 0 to 24 hours indicates a bug elsewhere, but must not cause a panic.
     let micros = micros.clamp(0, MICROS_PER_DAY);
     let seconds = (micros / MICROS_PER_SECOND) as u32;
     two(seconds / 3600, out);
@@ -527,7 +530,8 @@ pub fn write_time(micros: i64, out: &mut Vec<u8>) {
     write_fraction(micros % MICROS_PER_SECOND, out);
 }
 
-/// Writes `YYYY-MM-DD HH:MM:SS[.ffffff]`, with ` BC` where it is due, or a timestamp in the session's own form.
+/// Writes a timestamp in the session's style. The ISO style is `YYYY-MM-DD HH:MM:SS[.ffffff]`, followed by ` BC` if
+/// needed.
 pub fn write_timestamp(micros: i64, zone: &Zone, out: &mut Vec<u8>) {
     if zone.dates().form != DateForm::Iso {
         let (days, micros) = (micros.div_euclid(MICROS_PER_DAY), micros.rem_euclid(MICROS_PER_DAY));
@@ -536,7 +540,7 @@ pub fn write_timestamp(micros: i64, zone: &Zone, out: &mut Vec<u8>) {
     write_moment(micros, "", out);
 }
 
-/// Writes what a zone's clocks show, and their offset: `YYYY-MM-DD HH:MM:SS[.ffffff]+HH`.
+/// Writes the local time in `zone` and its UTC offset. The ISO style is `YYYY-MM-DD HH:MM:SS[.ffffff]+HH`.
 pub fn write_timestamptz(micros: i64, zone: &Zone, out: &mut Vec<u8>) {
     if zone.dates().form != DateForm::Iso {
         return styles::write_moment(micros, zone, out);

@@ -1,23 +1,24 @@
-//! `inet`: an address of a host, and how many of its bits are its network's.
+//! The `inet` type: a host address and a network prefix length.
 //!
-//! Invariant: an address has one canonical text, so values are equal when their texts are; their order is that of [`Inet::key`].
+//! Invariant: each value has one canonical text, so values are equal if their texts are. [`Inet::key`] defines their
+//! order.
 
 use super::invalid_text;
 use crate::Result;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// An address with its network's length.
+/// An IP address with a prefix length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Inet {
-    /// The host.
+    /// The host address.
     pub address: IpAddr,
-    /// Bits of the network: 32 or 128 for a host alone.
+    /// The prefix length, which is 32 or 128 for a single host.
     pub bits: u8,
 }
 
 impl Inet {
-    /// Reads PostgreSQL's forms.
+    /// Parses any input format that PostgreSQL accepts.
     ///
     /// # Errors
     /// 22P02.
@@ -45,7 +46,7 @@ impl Inet {
                 *octets.get_mut(count)? = part.parse().ok()?;
                 count += 1;
             }
-            // Of a network, octets may be left out.
+            // Trailing octets may be omitted if the prefix does not cover them.
             if count < 4 && bits.is_none_or(|bits| usize::from(bits) > count * 8) {
                 return None;
             }
@@ -56,16 +57,16 @@ impl Inet {
         (bits <= all).then_some(Inet { address, bits })
     }
 
-    /// Whether it is a host alone.
+    /// Returns true if the prefix covers the whole address.
     pub fn is_host(self) -> bool {
         self.bits == if self.address.is_ipv4() { 32 } else { 128 }
     }
 
-    /// The host's address without the network.
+    /// Formats the address without the prefix length.
     pub fn host(self) -> String {
         match self.address {
             IpAddr::V4(v4) => v4.to_string(),
-            // As PostgreSQL writes an address that only the last four bytes tell.
+            // PostgreSQL prints IPv4-compatible addresses in dotted notation.
             IpAddr::V6(v6) => match v6.segments() {
                 [0, 0, 0, 0, 0, 0, high, _] if high != 0 => {
                     let [.., a, b, c, d] = v6.octets();
@@ -76,21 +77,21 @@ impl Inet {
         }
     }
 
-    /// The network that it is in.
+    /// Returns the network address, with the host bits cleared.
     pub fn network(self) -> Inet {
         let kept = |all: u32, address: u128| match all - u32::from(self.bits) {
             host if host >= 128 => 0,
             host => address >> host << host,
         };
         let address = match self.address {
-            // What is kept of 32 bits are no more.
+            // A masked 32-bit value still fits in 32 bits.
             IpAddr::V4(v4) => IpAddr::V4((kept(32, u32::from(v4).into()) as u32).into()),
             IpAddr::V6(v6) => IpAddr::V6(kept(128, v6.into()).into()),
         };
         Inet { address, ..self }
     }
 
-    /// A text whose byte order is the order of addresses: by family, network, its length, host.
+    /// Returns a sort key whose byte order is the `inet` order: by family, network, prefix length and host.
     pub fn key(self) -> String {
         let digits = |address: IpAddr| match address {
             IpAddr::V4(v4) => format!("4{:08x}", u32::from(v4)),
@@ -99,19 +100,19 @@ impl Inet {
         format!("{}{:02x}{}", digits(self.network().address), self.bits, digits(self.address))
     }
 
-    /// PostgreSQL's binary form.
+    /// Encodes the value in PostgreSQL's binary format.
     pub fn to_bytes(self) -> Vec<u8> {
         let (family, octets) = match self.address {
             IpAddr::V4(v4) => (2, v4.octets().to_vec()),
             IpAddr::V6(v6) => (3, v6.octets().to_vec()),
         };
-        // The third byte tells a cidr.
+        // The third byte is the `is_cidr` flag.
         let mut out = vec![family, self.bits, 0, octets.len() as u8];
         out.extend(octets);
         out
     }
 
-    /// Reads [`Inet::to_bytes`]. `None`: they are something else.
+    /// Decodes the output of [`Inet::to_bytes`]. Returns `None` for malformed input.
     pub fn from_bytes(bytes: &[u8]) -> Option<Inet> {
         let (&[family, bits, _, length], octets) = bytes.split_first_chunk()?;
         let address = match (family, length) {
@@ -134,7 +135,7 @@ impl fmt::Display for Inet {
 mod tests {
     use super::*;
 
-    /// What PostgreSQL 15 makes of them.
+    /// The expected values come from PostgreSQL 15.
     #[test]
     fn forms_are_postgresqls() -> Result<()> {
         for (text, want) in [

@@ -1,7 +1,7 @@
-//! Intervals in text (`IntervalStyle = postgres`), ISO 8601 on input too.
+//! The text format of intervals (`IntervalStyle = postgres`). ISO 8601 is also accepted on input.
 //!
-//! Invariant: the three parts stay apart, as in PostgreSQL: a month is no number of days, a day no number of hours. Only
-//! fractions spill downwards (30 days to a month, 24 hours to a day).
+//! Invariant: as in PostgreSQL, months, days and microseconds are separate fields and are not converted into each
+//! other. Only fractions carry into the next smaller field, at 30 days per month and 24 hours per day.
 
 use super::datetime::{fraction, two, write_fraction};
 use super::excerpt;
@@ -15,7 +15,7 @@ const DAY: i64 = 86_400 * SECOND;
 /// A span of time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Interval {
-    /// Months (years are twelve of them).
+    /// Months. A year counts as 12.
     pub months: i32,
     /// Days.
     pub days: i32,
@@ -24,17 +24,17 @@ pub struct Interval {
 }
 
 impl Interval {
-    /// Its time in nanoseconds, as Arrow counts it.
+    /// Returns the time part in nanoseconds, the unit that Arrow uses.
     ///
     /// # Errors
-    /// 22008 for more hours than those of 292 years.
+    /// 22008 if the time part exceeds about 292 years.
     pub fn nanos(self) -> Result<i64> {
         self.micros.checked_mul(1000).ok_or_else(|| Error::new(ErrorKind::DatetimeOverflow, "interval out of range"))
     }
 }
 
 impl fmt::Display for Interval {
-    /// As [`write_interval`].
+    /// Uses the format of [`write_interval`].
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut out = Vec::new();
         write_interval(*self, &mut out);
@@ -80,7 +80,7 @@ pub fn write_interval(interval: Interval, out: &mut Vec<u8>) {
             _ => write_int(seconds / 3600, out),
         }
         out.push(b':');
-        // Remainders of division by 60.
+        // These are remainders modulo 60, so the casts are lossless.
         two((seconds / 60 % 60) as u32, out);
         out.push(b':');
         two((seconds % 60) as u32, out);
@@ -88,7 +88,7 @@ pub fn write_interval(interval: Interval, out: &mut Vec<u8>) {
     }
 }
 
-/// Sums up the parts; `None` when one overflows.
+/// Accumulates the fields of an interval. Methods return `None` on overflow.
 #[derive(Default)]
 struct Sum {
     months: i64,
@@ -97,7 +97,7 @@ struct Sum {
 }
 
 impl Sum {
-    /// Adds `whole` and `fraction` (a decimal fraction, below one) of a unit of so many months, days or microseconds.
+    /// Adds `whole + part` units, where `part` is a fraction of magnitude below 1.
     fn add(&mut self, whole: i64, part: f64, unit: Unit) -> Option<()> {
         match unit {
             Unit::Months(n) => {
@@ -159,7 +159,7 @@ fn unit(name: &str) -> Option<Unit> {
     })
 }
 
-/// A signed decimal number: its whole part, and its fraction with the same sign.
+/// Parses a signed decimal number into its integer part and its fraction, both with the number's sign.
 fn decimal(text: &str) -> Option<(i64, f64)> {
     let (negative, body) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -175,7 +175,7 @@ fn decimal(text: &str) -> Option<(i64, f64)> {
     Some(if negative { (-whole, -part) } else { (whole, part) })
 }
 
-/// `[±]HH:MM[:SS[.ffffff]]` in microseconds.
+/// Parses `[±]HH:MM[:SS[.ffffff]]` into microseconds.
 fn clock(text: &str) -> Option<i64> {
     let (negative, body) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -204,7 +204,7 @@ fn clock(text: &str) -> Option<i64> {
     Some(if negative { -total } else { total })
 }
 
-/// `P1Y2M3DT4H5M6S`.
+/// Parses the ISO 8601 format `P1Y2M3DT4H5M6S`, after the leading `P`.
 fn iso(body: &str) -> Option<Sum> {
     let mut sum = Sum::default();
     let mut in_time = false;
@@ -247,7 +247,7 @@ fn verbose(body: &str) -> Option<Interval> {
             sum.micros = sum.micros.checked_add(clock(word)?)?;
             continue;
         }
-        // The unit may stand right behind its number.
+        // The unit may follow its number without a space.
         let end = word.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(word.len());
         let (number, attached) = word.split_at(end);
         let (whole, part) = decimal(number)?;
@@ -263,7 +263,7 @@ fn verbose(body: &str) -> Option<Interval> {
     sum.finish(ago)
 }
 
-/// `interval`.
+/// Parses an `interval`.
 ///
 /// # Errors
 /// 22007.
@@ -310,7 +310,7 @@ mod tests {
             ("1000 hours", "1000:00:00"),
         ] {
             if input == "1h30m" {
-                // Two units in one word are not read here.
+                // Multiple units in one word are not supported.
                 assert!(parse_interval(input).is_err());
                 continue;
             }

@@ -1,17 +1,18 @@
-//! `json` (checked, kept as given) and `jsonb` (normalised) in text.
+//! The text formats of `json`, which is validated and stored verbatim, and `jsonb`, which is normalized.
 //!
-//! Invariant: a normalised text is what PostgreSQL prints for the `jsonb`: keys ordered by length, then bytes; of equal keys
-//! the last; numbers without exponent and with the digits given; `": "` and `", "` between. So equal values have equal texts.
+//! Invariant: normalized text matches PostgreSQL's `jsonb` output. Keys are sorted by length and then by bytes, and the
+//! last duplicate key wins. Numbers keep their digits and have no exponent. The separators are `": "` and `", "`. Equal
+//! values therefore have equal texts.
 
 use super::excerpt;
 use crate::{Error, ErrorKind, Result};
 use std::fmt::Write as _;
 
-/// Deepest nesting that is read: recursion stays far from the stack's end.
+/// The maximum nesting depth, which keeps recursion well within the stack.
 const MAX_DEPTH: usize = 512;
-/// Largest exponent of a number that is written out.
+/// The maximum exponent of a number that can be expanded to plain notation.
 const MAX_EXPONENT: i64 = 1_000;
-/// Most digits that writing out the exponents may add to one `jsonb` value.
+/// The maximum number of digits that expanding exponents may add to one `jsonb` value.
 const MAX_ADDED_DIGITS: i64 = 32 << 20;
 
 pub(super) enum Node<'a> {
@@ -22,7 +23,7 @@ pub(super) enum Node<'a> {
     Object(Vec<(String, Node<'a>)>),
 }
 
-/// Checks that a text is JSON.
+/// Checks that `text` is valid JSON.
 ///
 /// # Errors
 /// 22P02.
@@ -30,10 +31,11 @@ pub fn check_json(text: &str) -> Result<()> {
     read(text, false).map(|_| ())
 }
 
-/// The text that PostgreSQL prints for this `jsonb`.
+/// Returns the text that PostgreSQL would print for this `jsonb` value.
 ///
 /// # Errors
-/// 22P02; 22003 for numbers with absurd exponents; 54000 if the exponents expand to too many digits.
+/// 22P02 for invalid JSON, 22003 for an exponent that is out of range, and 54000 if the exponents expand to too many
+/// digits.
 pub fn normalise_jsonb(text: &str) -> Result<String> {
     let node = read(text, true)?;
     let mut out = String::with_capacity(text.len() + text.len() / 8);
@@ -51,18 +53,18 @@ pub(super) fn read(text: &str, strict: bool) -> Result<Node<'_>> {
     Ok(node)
 }
 
-/// What a json value is made of, each part as it stands in the text.
+/// The top-level components of a `json` value, as slices of the original text.
 #[derive(Debug, PartialEq, Eq)]
 pub enum JsonParts<'a> {
     /// The elements of an array.
     Items(Vec<&'a str>),
-    /// The members of an object, in their order.
+    /// The members of an object, in input order.
     Members(Vec<(String, &'a str)>),
-    /// Neither.
+    /// A value that is neither an array nor an object.
     Scalar,
 }
 
-/// Takes an array or an object apart.
+/// Splits an array or object into its top-level components.
 ///
 /// # Errors
 /// 22P02.
@@ -106,7 +108,7 @@ pub fn json_parts(text: &str) -> Result<JsonParts<'_>> {
 struct Reader<'a> {
     text: &'a str,
     at: usize,
-    /// jsonb: `\u0000` and lone surrogates are refused.
+    /// True for `jsonb`, which rejects `\u0000` and unpaired surrogates.
     strict: bool,
     /// Sum of the magnitudes of the exponents read so far.
     added_digits: i64,
@@ -244,7 +246,7 @@ impl<'a> Reader<'a> {
             while self.peek().is_some_and(|b| b != b'"' && b != b'\\' && b >= 0x20) {
                 self.at += 1;
             }
-            // Both ends stand at ASCII bytes or the text's end, so they are character boundaries.
+            // Both ends are at ASCII bytes or the end of the text, so they are character boundaries.
             out.push_str(&self.text[start..self.at]);
             match self.peek() {
                 Some(b'"') => {
@@ -289,7 +291,8 @@ impl<'a> Reader<'a> {
         Ok(unit)
     }
 
-    /// The character of a `\u` escape whose four digits make `unit`: with the low surrogate of the next escape where it is a high one.
+    /// Decodes a `\u` escape with the code unit `unit`. A high surrogate is combined with the low surrogate in the next
+    /// escape.
     fn unicode(&mut self, unit: u32) -> Result<char> {
         let code = match unit {
             0xd800..=0xdbff if self.text[self.at..].starts_with("\\u") => {
@@ -334,7 +337,7 @@ fn print(node: &Node<'_>, out: &mut String) -> Result<()> {
         }
         Node::Object(members) => {
             let mut sorted: Vec<&(String, Node<'_>)> = members.iter().collect();
-            // Stable: of equal keys the last one stays last, and is kept.
+            // The sort is stable, so the last of any duplicate keys stays last and is the one printed.
             sorted.sort_by(|a, b| a.0.len().cmp(&b.0.len()).then_with(|| a.0.as_bytes().cmp(b.0.as_bytes())));
             out.push('{');
             let mut first = true;
@@ -377,7 +380,7 @@ pub(super) fn print_text(text: &str, out: &mut String) {
     out.push('"');
 }
 
-/// Writes the exponent out, as numeric does: `1.50e1` is `15.0`.
+/// Writes a number with its exponent expanded, as `numeric` does: `1.50e1` becomes `15.0`.
 pub(super) fn print_number(text: &str, out: &mut String) -> Result<()> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let exponent: i64 = exponent
@@ -391,7 +394,7 @@ pub(super) fn print_number(text: &str, out: &mut String) -> Result<()> {
     };
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let digits: String = [whole, fraction].concat();
-    // Where the point stands, counted from the first digit. Both lengths are those of a text in memory.
+    // The position of the decimal point relative to the first digit. String lengths always fit in an `i64`.
     let point = whole.len() as i64 + exponent;
     let scale = (fraction.len() as i64 - exponent).max(0) as usize;
     let zero = digits.bytes().all(|b| b == b'0');

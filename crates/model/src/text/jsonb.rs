@@ -1,23 +1,23 @@
-//! A `jsonb` value taken apart, with PostgreSQL's equality and order.
+//! Parsed `jsonb` values, with PostgreSQL's equality and ordering.
 //!
-//! Invariant: numbers keep all of their digits, and compare as numbers: `1.0` and `1` are equal and printed as they were given. What
-//! [`Json::key`] gives is ordered as the values are, and equal for equal ones.
+//! Invariants: numbers keep all their digits but compare numerically, so `1.0` and `1` are equal yet print differently.
+//! The bytes from [`Json::key`] sort in the same order as the values and are equal for equal values.
 
 use super::json::{self, Node};
 use crate::Result;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A value of `jsonb`.
+/// A `jsonb` value.
 #[derive(Clone, Debug)]
 pub enum Json {
     /// `null`
     Null,
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
-    /// A number: digits as they are printed, without an exponent.
+    /// A number in its printed form, without an exponent.
     Number(String),
-    /// A text.
+    /// A string.
     Text(String),
     /// An array.
     Array(Vec<Json>),
@@ -25,7 +25,7 @@ pub enum Json {
     Object(BTreeMap<Key, Json>),
 }
 
-/// A key of an object. Shorter ones come first, as PostgreSQL keeps them.
+/// An object key. Shorter keys sort first, as in PostgreSQL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Key(pub String);
 
@@ -54,10 +54,10 @@ impl PartialEq for Json {
 }
 
 impl Json {
-    /// Reads a value.
+    /// Parses a `jsonb` value.
     ///
     /// # Errors
-    /// 22P02; 22003 for numbers with absurd exponents.
+    /// 22P02 for invalid JSON, and 22003 for an exponent that is out of range.
     pub fn parse(text: &str) -> Result<Json> {
         Self::of(json::read(text, true)?)
     }
@@ -80,12 +80,12 @@ impl Json {
         })
     }
 
-    /// Bytes in the order of the values.
+    /// Returns a sort key whose byte order matches the order of the values.
     pub fn key(&self) -> Vec<u8> {
         let mut out = vec![];
         match self {
             Json::Object(_) => self.write_key(&mut out),
-            // A value by itself is compared like an array that has it alone, and comes before that.
+            // A top-level scalar compares like a one-element array and sorts just before that array.
             _ => {
                 let (length, is_array) = match self {
                     Json::Array(items) => (items.len(), true),
@@ -132,7 +132,7 @@ impl Json {
     }
 }
 
-/// The kinds, in their order.
+/// Type tags, in sort order.
 const NULL: u8 = 1;
 const TEXT: u8 = 2;
 const NUMBER: u8 = 3;
@@ -144,13 +144,13 @@ fn write_length(length: usize, out: &mut Vec<u8>) {
     out.extend((length as u64).to_be_bytes());
 }
 
-/// No text of `jsonb` has a zero byte, so one ends it.
+/// Writes a NUL-terminated string. `jsonb` strings cannot contain NUL.
 fn write_text(text: &str, out: &mut Vec<u8>) {
     out.extend(text.as_bytes());
     out.push(0);
 }
 
-/// Sign, place of the first digit, digits; those of negative numbers turned around.
+/// Writes the sign, the decimal exponent and the digits. The bytes after the sign are inverted for negative numbers.
 fn write_number(digits: &str, out: &mut Vec<u8>) {
     let (negative, digits) = digits.strip_prefix('-').map_or((false, digits), |rest| (true, rest));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
@@ -169,7 +169,7 @@ fn write_number(digits: &str, out: &mut Vec<u8>) {
 }
 
 impl fmt::Display for Json {
-    /// As PostgreSQL prints it.
+    /// Formats the value as PostgreSQL does.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Json::Null => f.write_str("null"),
@@ -208,7 +208,7 @@ mod tests {
     use crate::text::normalise_jsonb;
     use proptest::prelude::*;
 
-    /// In the order in which PostgreSQL 15 sorts them; those in one group are equal.
+    /// Values in PostgreSQL 15's sort order. Values within a group are equal.
     const SORTED: [&[&str]; 22] = [
         &["[]"],
         &["null"],

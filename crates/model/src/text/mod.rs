@@ -1,8 +1,11 @@
-//! Values as PostgreSQL writes and reads them in text.
+//! Parsing and formatting of values in PostgreSQL's text format.
 //!
-//! Invariant: for every value `v` of a type, `parse(ty, to_text(ty, v)) == v`; what is written is byte for byte what
-//! PostgreSQL 15 prints with its default settings (`DateStyle = ISO, MDY`, `IntervalStyle = postgres`, `bytea_output = hex`,
-//! `extra_float_digits = 1`, and `TimeZone = UTC` where no session's [`Zone`] is named). Text comes from clients: no function here panics on any input.
+//! Invariants:
+//! - For every value `v` of a type, `parse(ty, to_text(ty, v)) == v`.
+//! - The output is byte-identical to that of PostgreSQL 15 with default settings: `DateStyle = ISO, MDY`,
+//!   `IntervalStyle = postgres`, `bytea_output = hex`, `extra_float_digits = 1`, and `TimeZone = UTC` unless a session
+//!   [`Zone`] is passed.
+//! - No function panics on any input, because the input comes from clients.
 
 mod array;
 mod datetime;
@@ -28,15 +31,15 @@ pub use numeric::{fits_precision, parse_numeric, parse_numeric_exact, rescale, w
 
 use crate::{Error, ErrorKind, Result, SqlType, Value, Zone, round_time, round_timestamp};
 
-/// Longest excerpt of a bad value that an error message repeats.
+/// The maximum number of characters of an invalid value that an error message quotes.
 const EXCERPT: usize = 200;
 
-/// The error that PostgreSQL gives for text which is no value of the type (22P02).
+/// Builds PostgreSQL's error for invalid input text (22P02).
 pub fn invalid_text(type_name: &str, text: &str) -> Error {
     Error::new(ErrorKind::InvalidText, format!("invalid input syntax for type {type_name}: \"{}\"", excerpt(text)))
 }
 
-/// At most [`EXCERPT`] characters of a text.
+/// Truncates `text` to [`EXCERPT`] characters.
 pub(crate) fn excerpt(text: &str) -> String {
     match text.char_indices().nth(EXCERPT) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -44,19 +47,19 @@ pub(crate) fn excerpt(text: &str) -> String {
     }
 }
 
-/// Reads a value of the type from PostgreSQL's text form.
+/// Parses a value of type `ty` from PostgreSQL's text format.
 ///
-/// The type's limits hold for what is read: a text longer than `varchar(n)` is an error, `timestamp(p)` is rounded.
+/// Type modifiers are applied: text longer than `varchar(n)` is an error, and `timestamp(p)` is rounded.
 ///
-/// An `interval` and an `inet` have no [`Value`] of their own: they stay text, in canonical form.
+/// `interval` and `inet` have no [`Value`] variant and are returned as canonical text.
 ///
 /// # Errors
-/// 22P02, 22003, 22007, 22008, 22001 or 22021, as PostgreSQL.
+/// 22P02, 22003, 22007, 22008, 22001 or 22021, as in PostgreSQL.
 pub fn parse(ty: &SqlType, text: &str) -> Result<Value> {
     parse_in(ty, text, &Zone::UTC)
 }
 
-/// The same for a session in this time zone.
+/// Like [`parse`], using the given session time zone.
 ///
 /// # Errors
 /// As [`parse`].
@@ -92,8 +95,8 @@ pub fn parse_in(ty: &SqlType, text: &str, zone: &Zone) -> Result<Value> {
     })
 }
 
-/// As [`parse_in`], for a statement's parameter. A `numeric` without a declared scale keeps all its digits, because
-/// only the place where it is used decides how it is rounded.
+/// Like [`parse_in`], for a statement parameter. A `numeric` without a declared scale keeps all its digits, because
+/// rounding depends on where the parameter is used.
 ///
 /// # Errors
 /// As [`parse`].
@@ -112,8 +115,8 @@ pub fn parse_parameter(ty: &SqlType, text: &str, zone: &Zone) -> Result<Value> {
     }
 }
 
-/// Writes a value in PostgreSQL's text form. NULL writes nothing: what stands for it is the caller's business.
-/// A value that is not of the type is written by its own kind, so that nothing is ever lost.
+/// Writes a value in PostgreSQL's text format. Writes nothing for NULL, which the caller must represent. A value that
+/// does not match `ty` is formatted according to its own variant.
 pub fn write(ty: &SqlType, value: &Value, out: &mut Vec<u8>) {
     write_in(ty, value, &Zone::UTC, out);
 }
@@ -155,30 +158,31 @@ fn write_in(ty: &SqlType, value: &Value, zone: &Zone, out: &mut Vec<u8>) {
     }
 }
 
-/// The text form of a value; NULL gives the empty text.
+/// Formats a value as text. NULL yields an empty string.
 pub fn to_text(ty: &SqlType, value: &Value) -> String {
     to_text_in(ty, value, &Zone::UTC)
 }
 
-/// The same for a session in this time zone.
+/// Like [`to_text`], using the given session time zone.
 pub fn to_text_in(ty: &SqlType, value: &Value, zone: &Zone) -> String {
     let mut out = Vec::new();
     write_in(ty, value, zone, &mut out);
     utf8(out)
 }
 
-/// Every writer of this module emits UTF-8 only; should one ever not, the text is repaired instead of lost.
+/// Converts formatter output to a string. The output should always be valid UTF-8, but invalid bytes are replaced
+/// rather than causing a failure.
 pub(crate) fn utf8(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|e| String::from_utf8_lossy(e.as_bytes()).into_owned())
 }
 
-/// Appends the blanks that `char(n)` shows and does not carry.
+/// Appends the trailing spaces that `char(n)` displays but does not store.
 pub fn pad(text: &str, n: u32, out: &mut Vec<u8>) {
     let missing = (n as usize).saturating_sub(text.chars().count());
     out.resize(out.len() + missing, b' ');
 }
 
-/// `boolean`: any unambiguous prefix of true, false, yes, no, on, off, or 1 and 0.
+/// Parses a `boolean`: any unambiguous prefix of true, false, yes, no, on or off, or the digit 1 or 0.
 ///
 /// # Errors
 /// 22P02.
@@ -198,7 +202,7 @@ pub fn parse_bool(text: &str) -> Result<bool> {
     }
 }
 
-/// Text may hold any character but NUL.
+/// Checks that `text` contains no NUL character.
 ///
 /// # Errors
 /// 22021.
@@ -209,7 +213,7 @@ pub fn check_text(text: &str) -> Result<&str> {
     Ok(text)
 }
 
-/// What of the text a `varchar(n)` column takes: excess blanks are cut, other excess is an error.
+/// Coerces `text` to `varchar(n)`. Excess trailing spaces are truncated, and any other excess is an error.
 ///
 /// # Errors
 /// 22001.
@@ -225,7 +229,7 @@ pub fn fit_varchar<'a>(text: &'a str, n: u32, type_name: &str) -> Result<&'a str
     }
 }
 
-/// What of the text a `char(n)` column carries: no trailing blanks, at most n characters.
+/// Coerces `text` to the stored form of `char(n)`: at most `n` characters, without trailing spaces.
 ///
 /// # Errors
 /// 22001.
@@ -233,7 +237,7 @@ pub fn fit_char(text: &str, n: u32) -> Result<&str> {
     fit_varchar(text.trim_end_matches(' '), n, "character")
 }
 
-/// `bytea` in hex (`\x…`) or escape form.
+/// Parses a `bytea` in hex (`\x…`) or escape format.
 ///
 /// # Errors
 /// 22P02.
@@ -252,7 +256,7 @@ pub fn parse_bytea(text: &str) -> Result<Vec<u8>> {
                     format!("invalid hexadecimal digit: \"{}\"", b.escape_ascii()),
                 )
             })?;
-            // A hex digit is below 16: two of them fit a byte.
+            // A hex digit is below 16, so two of them fit in a byte.
             high = match high {
                 None => Some(digit as u8),
                 Some(h) => {
@@ -291,7 +295,7 @@ pub fn parse_bytea(text: &str) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// `bytea` in hex form.
+/// Writes a `bytea` in hex format.
 pub fn write_bytea(bytes: &[u8], out: &mut Vec<u8>) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
     out.reserve(2 + 2 * bytes.len());
@@ -301,7 +305,7 @@ pub fn write_bytea(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// `uuid` in any form that PostgreSQL reads; gives the canonical one.
+/// Parses a `uuid` in any format that PostgreSQL accepts and returns its canonical text.
 ///
 /// # Errors
 /// 22P02.
@@ -310,7 +314,7 @@ pub fn parse_uuid(text: &str) -> Result<String> {
     Ok(uuid_text(bytes))
 }
 
-/// The sixteen bytes of a uuid's text.
+/// Parses a UUID into its 16 bytes.
 pub fn uuid_bytes(text: &str) -> Option<[u8; 16]> {
     let body = match text.strip_prefix('{') {
         Some(inner) => inner.strip_suffix('}')?,
@@ -337,7 +341,7 @@ pub fn uuid_bytes(text: &str) -> Option<[u8; 16]> {
     (digits == 32 && !after_hyphen).then_some(out)
 }
 
-/// The canonical text of a uuid.
+/// Formats a UUID in canonical form.
 pub fn uuid_text(bytes: [u8; 16]) -> String {
     uuid::Uuid::from_bytes(bytes).hyphenated().to_string()
 }

@@ -1,7 +1,8 @@
-//! Integers and floats in text.
+//! The text formats of integers and floats.
 //!
-//! Invariant: floats are written with the fewest digits that read back as the same number, laid out as PostgreSQL's `%g`
-//! does (Adams, *Ryū*, PLDI 2018, is what PostgreSQL uses; the standard library's shortest form has the same digits).
+//! Invariant: floats are written with the fewest digits that round-trip, in the `%g` layout that PostgreSQL uses.
+//! PostgreSQL uses Ryū (Adams, PLDI 2018), which produces the same digits as the standard library's shortest
+//! representation.
 
 use super::{excerpt, invalid_text};
 use crate::{Error, ErrorKind, Result};
@@ -24,7 +25,7 @@ macro_rules! parse_int {
             if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
                 return Err(invalid_text($sql, text));
             }
-            // Built downwards, because the least number has no positive counterpart.
+            // Accumulate negatively, because the minimum value has no positive counterpart.
             let mut value: $ty = 0;
             for d in digits {
                 value = value
@@ -45,19 +46,19 @@ fn out_of_range(text: &str, type_name: &str) -> Error {
 }
 
 parse_int!(
-    /// `smallint`.
+    /// Parses a `smallint`.
     parse_i16,
     i16,
     "smallint"
 );
 parse_int!(
-    /// `integer`.
+    /// Parses an `integer`.
     parse_i32,
     i32,
     "integer"
 );
 parse_int!(
-    /// `bigint`.
+    /// Parses a `bigint`.
     parse_i64,
     i64,
     "bigint"
@@ -69,10 +70,10 @@ pub fn write_int<I: itoa::Integer>(value: I, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
-/// `double precision`.
+/// Parses a `double precision`.
 ///
 /// # Errors
-/// 22P02 for what is no number, 22003 for one that overflows or underflows.
+/// 22P02 for invalid syntax, and 22003 for overflow or underflow.
 pub fn parse_f64(text: &str) -> Result<f64> {
     let body = text.trim_ascii();
     let value: f64 = body.parse().map_err(|_| invalid_text("double precision", text))?;
@@ -80,7 +81,7 @@ pub fn parse_f64(text: &str) -> Result<f64> {
     Ok(value)
 }
 
-/// `real`.
+/// Parses a `real`.
 ///
 /// # Errors
 /// As [`parse_f64`].
@@ -103,21 +104,21 @@ fn check_float(body: &str, infinite: bool, zero: bool, text: &str, type_name: &s
     Ok(())
 }
 
-/// Writes a `double precision` with its shortest exact digits.
+/// Writes a `double precision` with the fewest digits that round-trip.
 pub fn write_f64(value: f64, out: &mut Vec<u8>) {
     if value.is_nan() || value.is_infinite() {
         return write_special(value.is_nan(), value < 0.0, out);
     }
     let mut buffer = Shortest::default();
-    // Writing to `Shortest` cannot fail: it is longer than any finite float's shortest form.
+    // This cannot fail, because `Shortest` is larger than the shortest form of any finite float.
     let _ = write!(buffer, "{value:e}");
     lay_out(buffer.as_bytes(), 15, out);
 }
 
-/// Writes a `real` with its shortest exact digits.
+/// Writes a `real` with the fewest digits that round-trip.
 ///
-/// PostgreSQL takes no digits that lie exactly halfway to a neighbouring `real`, and of two equally near candidates the even
-/// one; the standard library's shortest form does neither. (For `double precision` both give the same.)
+/// Unlike the standard library, PostgreSQL rejects a representation that lies exactly halfway to a neighboring `real`,
+/// and breaks ties between candidates toward the even digit. For `double precision` the two agree.
 pub fn write_f32(value: f32, out: &mut Vec<u8>) {
     if value.is_nan() || value.is_infinite() {
         return write_special(value.is_nan(), value < 0.0, out);
@@ -133,7 +134,7 @@ pub fn write_f32(value: f32, out: &mut Vec<u8>) {
         let read = std::str::from_utf8(candidate.as_bytes()).ok().and_then(|t| t.parse::<f64>().ok());
         read.is_some_and(|r| r == exact || (low < r && r < high))
     };
-    // Nine digits tell any two apart.
+    // Nine digits distinguish any two `real` values.
     for digits in shortest..=9 {
         let mut candidate = Shortest::default();
         let _ = write!(candidate, "{value:.*e}", digits - 1);
@@ -141,7 +142,8 @@ pub fn write_f32(value: f32, out: &mut Vec<u8>) {
             buffer = candidate;
             break;
         }
-        // Below a power of two neighbours are nearer than above: the nearest candidate may be out and another one in.
+        // The spacing of floats is smaller below a power of two than above it, so the nearest candidate may be out of
+        // range while another is in range.
         if digits == shortest && taken(&buffer) {
             break;
         }
@@ -159,7 +161,7 @@ fn write_special(nan: bool, negative: bool, out: &mut Vec<u8>) {
     });
 }
 
-/// Holds `-d.dddddddddddddddde-xxx`, 24 bytes at most.
+/// A buffer for `-d.dddddddddddddddde-xxx`, which takes at most 24 bytes.
 #[derive(Default)]
 struct Shortest {
     bytes: [u8; 32],
@@ -181,7 +183,8 @@ impl std::fmt::Write for Shortest {
     }
 }
 
-/// Lays `d.ddde±x` out as `%g`: plain while -4 <= exponent < `limit`, else with an exponent of at least two digits.
+/// Reformats `d.ddde±x` as `%g` does: in plain notation if `-4 <= exponent < limit`, otherwise with an exponent of at
+/// least two digits.
 fn lay_out(scientific: &[u8], limit: i32, out: &mut Vec<u8>) {
     let (mantissa, exponent) = match scientific.iter().position(|&b| b == b'e') {
         Some(at) => (&scientific[..at], &scientific[at + 1..]),
@@ -288,7 +291,7 @@ mod tests {
             (0.1, "0.1"),
             (-0.0, "-0"),
             (1e-45, "1e-45"),
-            // Halfway between two numbers of eight digits: PostgreSQL takes the even one.
+            // Exactly halfway between two eight-digit numbers. PostgreSQL picks the even one.
             (f32::from_bits(0x482c_4228), "176392.62"),
             (102_056_384.0, "1.02056384e+08"),
         ] {

@@ -1,18 +1,20 @@
-//! `numeric` in text, and its precision and scale.
+//! The text format, precision and scale of `numeric`.
 //!
-//! Invariant: a value is an `i128` of at most 38 digits with a scale; rounding is half away from zero.
+//! Invariant: a value is an `i128` of at most 38 digits with a scale. Rounding is half away from zero.
 
 use super::invalid_text;
 use crate::types::UNCONSTRAINED_SCALE;
 use crate::{Error, ErrorKind, Result};
 
-/// Digits that an `i128` holds in any case: Arrow's limit too.
+/// The number of decimal digits that always fit in an `i128`. This is also Arrow's limit.
 const MAX_DIGITS: u32 = 38;
 
-/// `numeric`: the unscaled number and its scale (the declared one, or [`UNCONSTRAINED_SCALE`]), rounded half away from zero.
+/// Parses a `numeric`, rounding half away from zero. Returns the unscaled value and the scale, which is the declared
+/// one or [`UNCONSTRAINED_SCALE`].
 ///
 /// # Errors
-/// 22P02; 22003 when it does not fit the precision (38 digits in any case); 0A000 for NaN and infinities.
+/// 22P02 for invalid syntax, 22003 if the value exceeds the precision (at most 38 digits), and 0A000 for NaN and
+/// infinities.
 pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)> {
     let scale = limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s);
     let body = text.trim_ascii().as_bytes();
@@ -28,10 +30,10 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
         _ => invalid_text("numeric", text),
     };
     let mut mantissa: u128 = 0;
-    // Significant digits taken; digits after the point taken; power of ten of digits before the point dropped.
+    // The number of significant digits accumulated, of fractional digits accumulated, and of integer digits dropped.
     let (mut taken, mut fraction, mut dropped) = (0u32, 0i64, 0i64);
     let (mut any, mut point) = (false, false);
-    // The first digit that did not fit, for rounding when nothing else is cut off.
+    // The first digit that did not fit, used for rounding if no other digits are dropped.
     let mut next = None;
     while let Some((&b, tail)) = rest.split_first() {
         match b {
@@ -64,7 +66,7 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
         if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
             return Err(bad());
         }
-        // Beyond a million no digit could be left: saturating keeps the arithmetic small.
+        // Any exponent above a million overflows or rounds to zero, so saturate it to keep the arithmetic in range.
         exponent = digits.iter().fold(0i64, |n, d| (n * 10 + i64::from(d - b'0')).min(1_000_000));
         if minus {
             exponent = -exponent;
@@ -124,13 +126,14 @@ fn overflow(limits: Option<(u8, i8)>) -> Error {
             ))
         }
         None => error.detail(format!(
-            "Numeric without precision holds {} digits, {UNCONSTRAINED_SCALE} of them after the point.",
+            "A numeric without a declared precision holds {} digits, {UNCONSTRAINED_SCALE} of them after the \
+decimal point.",
             MAX_DIGITS
         )),
     }
 }
 
-/// Whether a number has at most that many digits.
+/// Returns true if `unscaled` has at most `precision` digits.
 pub fn fits_precision(unscaled: i128, precision: u8) -> bool {
     match 10u128.checked_pow(u32::from(precision)) {
         Some(limit) => unscaled.unsigned_abs() < limit,
@@ -138,7 +141,7 @@ pub fn fits_precision(unscaled: i128, precision: u8) -> bool {
     }
 }
 
-/// The same number with another scale, rounded half away from zero. `None`: it does not fit.
+/// Converts a number to another scale, rounding half away from zero. Returns `None` on overflow.
 pub fn rescale(unscaled: i128, from: i8, to: i8) -> Option<i128> {
     let shift = i32::from(to) - i32::from(from);
     if shift >= 0 {
@@ -146,12 +149,12 @@ pub fn rescale(unscaled: i128, from: i8, to: i8) -> Option<i128> {
     }
     let Some(factor) = 10u128.checked_pow(shift.unsigned_abs()) else { return Some(0) };
     let magnitude = unscaled.unsigned_abs();
-    // Divided by at least ten: it fits the positive half again.
+    // After dividing by at least ten, the magnitude fits in an `i128`.
     let rounded = (magnitude / factor + u128::from(magnitude % factor >= factor / 2)) as i128;
     Some(if unscaled < 0 { -rounded } else { rounded })
 }
 
-/// Writes a numeric: with exactly `digits` after the point, or without trailing zeros when that is `None`.
+/// Writes a `numeric` with exactly `digits` fractional digits, or without trailing zeros if `digits` is `None`.
 pub fn write_numeric(unscaled: i128, scale: i8, digits: Option<i8>, out: &mut Vec<u8>) {
     if let Some(digits) = digits
         && digits < scale

@@ -1,13 +1,13 @@
-//! The form in which a [`SqlType`] is stored.
+//! The serialized form of [`SqlType`].
 //!
-//! Invariant: a time or timestamp without declared digits is stored by its bare name, as it was before there were any; so data
-//! directories of that time can be read, and they read what does not use them. Binary formats, in which a value does not tell what it is, are for
-//! messages between nodes: there it is the type itself.
+//! Invariant: a time or timestamp type without a precision is stored as its bare name, which is the format of releases
+//! that had no precisions. Data directories that do not use precisions are therefore compatible in both directions.
+//! Binary formats are not self-describing and are only used between nodes, so they use the derived encoding.
 
 use super::SqlType;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Times and timestamps without declared digits.
+/// Time and timestamp types without a declared precision.
 #[derive(Serialize, Deserialize)]
 enum Bare {
     Time,

@@ -1,6 +1,7 @@
-//! The form in which floating-point numbers are stored as JSON, which has neither NaN nor infinities: they are text there.
+//! The JSON form of floating-point numbers. JSON has no NaN or infinities, so these are stored as strings.
 //!
-//! Invariant: what is read is what was written. A reader of JSON may take a number for its neighbour, so numbers are read here, from their text.
+//! Invariant: every value round-trips exactly. A JSON parser may be off by one unit in the last place, so this module
+//! parses numbers from their raw text.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -45,7 +46,7 @@ mod tests {
         for (value, json) in [
             (Value::Float8(0.1), r#"{"Float8":0.1}"#),
             (Value::Float4(-2.5), r#"{"Float4":-2.5}"#),
-            // Where serde_json's own reader is off by the last bit.
+            // The parser of serde_json gets the last bit of this value wrong.
             (Value::Float8(1.602_176_634e-19), r#"{"Float8":1.602176634e-19}"#),
             (Value::Float8(f64::INFINITY), r#"{"Float8":"inf"}"#),
             (Value::Float4(f32::NEG_INFINITY), r#"{"Float4":"-inf"}"#),
@@ -61,7 +62,7 @@ mod tests {
         #[test]
         fn what_is_read_is_what_was_written(double: f64, single: f32) {
             for value in [Value::Float8(double), Value::Float4(single)] {
-                let (json, read) = stored(&value).expect("it can be read");
+                let (json, read) = stored(&value).expect("the value should round-trip");
                 prop_assert_eq!(read, value, "{}", json);
             }
         }

@@ -1,10 +1,11 @@
-//! One commit over several participants: the driver of [`atoll_protocol::commit`], in a task of its own.
+//! Driver of [`atoll_protocol::commit`]: runs one distributed commit in its own task.
 //!
-//! The session that asked for the commit may go at any time: the task goes on until every participant has applied what was decided, and keeps
-//! the transaction's locks for as long as its outcome is open. Requests run side by side within the task, one per participant.
+//! The session that requested the commit may disconnect at any time. The task continues until every participant has
+//! applied the decision, and holds the transaction's locks while the outcome is unknown. Requests run concurrently
+//! within the task, one per participant.
 //!
-//! Invariant: what an answer of a site does not say for certain is passed on as lost; and a branch whose `prepare` is still
-//! under way is not rolled back before that has ended, as there would be nothing to roll back yet.
+//! Invariants: an inconclusive response from a site is reported to the state machine as lost. A branch is not rolled
+//! back while its `prepare` is in flight, because there would be nothing to roll back yet.
 
 use super::recover::name;
 use super::{Coordinator, TransactionOptions, log};
@@ -24,24 +25,25 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 
-/// A branch of the transaction.
+/// A branch of the committing transaction.
 pub(crate) struct Part {
     pub(crate) site: Arc<dyn Site>,
     pub(crate) branch: Arc<dyn Branch>,
     pub(crate) work: Work,
 }
 
-/// What follows from the outcome within the node: called once, when it is known, before the client hears of it.
+/// Node-local work that depends on the outcome. Called once, after the outcome is known and before the client is
+/// notified.
 #[dyn_async]
 pub(crate) trait Ending: Send {
-    /// The transaction has committed, or is rolled back.
+    /// Handles the commit or rollback of the transaction.
     async fn end(self: Box<Self>, committed: bool);
 }
 
-/// Commits a transaction over several participants.
+/// Commits a transaction that spans several participants.
 ///
 /// # Errors
-/// As [`atoll_ports::cluster::Transaction::commit`].
+/// See [`atoll_ports::cluster::Transaction::commit`].
 pub(crate) async fn commit(
     coordinator: &Arc<Coordinator>,
     number: u64,
@@ -88,24 +90,25 @@ pub(crate) async fn commit(
         over: false,
     };
     tokio::spawn(drive.run(effects));
-    // Only a task that has panicked answers nothing.
+    // The channel closes without a result only if the task panicked.
     answer.await.unwrap_or_else(|_| {
-        Err(Error::new(ErrorKind::StatementCompletionUnknown, "the commit was given up; its outcome is not known")
-            .hint("Look at its effects before running it again.")
+        Err(Error::new(ErrorKind::StatementCompletionUnknown, "the commit was interrupted and its outcome is unknown")
+            .hint("Check whether the transaction took effect before retrying it.")
             .indeterminate())
     })
 }
 
-/// How long a commit waits for its timestamp at most.
+/// Maximum time that a commit waits for its timestamp.
 const STAMP: Duration = Duration::from_secs(1);
 
-/// How long the decision log may take to say whether it has a decision, after the term is over.
+/// Maximum wait for an in-flight decision log write after the term has ended.
 const FATE: Duration = Duration::from_secs(5);
 
-/// After how long every node knows that a term is over, or that this node is out of it: a lease, and the time that databases have to refuse it.
+/// Time after which every node has detected that a term has ended or that this node has left it. Covers one lease plus
+/// the time that external databases need to fence the node.
 const SETTLES: Duration = Duration::from_millis(2500);
 
-/// How a prepare has ended.
+/// The result of a prepare request.
 #[derive(Clone, Debug)]
 enum Vote {
     Yes,
@@ -118,20 +121,21 @@ struct Drive {
     id: TransactionId,
     machine: Commit,
     parts: BTreeMap<ParticipantId, Part>,
-    /// Prepares, under way or ended.
+    /// Prepare requests, in flight or finished.
     votes: BTreeMap<ParticipantId, Shared<BoxFuture<'static, Vote>>>,
-    /// When it commits, as the cluster counts time: drawn while all prepare, so that every lock is held by then and nobody waits for it.
+    /// The cluster-wide commit timestamp. It is requested during the prepare phase, so that all locks are already held
+    /// and the request adds no latency.
     stamp: Option<Shared<BoxFuture<'static, Option<Timestamp>>>>,
-    /// When the decision was recorded.
+    /// The write that records the decision. Resolves to the time of that write.
     decided: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>,
     under_way: FuturesUnordered<BoxFuture<'static, Input>>,
     admit: UnboundedSender<()>,
     admitted: UnboundedReceiver<()>,
     client: Option<oneshot::Sender<Result<Timestamp>>>,
     ending: Option<Box<dyn Ending>>,
-    /// Why it was rolled back.
+    /// The reason for the rollback.
     failure: Option<String>,
-    /// Its end was noted, with its decision.
+    /// True if the outcome was already added to the history when the decision was queued for deletion.
     forgets: bool,
     over: bool,
 }
@@ -154,7 +158,8 @@ impl Drive {
         }
     }
 
-    /// A participant that is down applies what was decided when it is back. Until then nobody waits for it, nor for what the transaction holds.
+    /// Acknowledges a decided commit early if participant `p` is down. The participant applies the commit when it
+    /// recovers, and neither the client nor the transaction's locks wait for that.
     async fn spare(&mut self, p: ParticipantId) {
         let is_down = self.parts.get(&p).is_some_and(|part| part.site.is_down());
         if is_down && self.client.is_some() && self.committed().is_some() {
@@ -163,13 +168,15 @@ impl Drive {
         }
     }
 
-    /// Another node coordinates now, and finishes what is prepared as the decision log says.
+    /// Abandons the commit after a coordinator change. The new coordinator resolves the prepared branches from the
+    /// decision log.
     async fn give_up(mut self) {
         self.end_here().await;
         if let Some(client) = self.client.take() {
             let fate = fate(self.decided.take()).await;
             if fate.is_ok() {
-                // Until their leases are over, others may not know that something is yet to be applied, and would not show it.
+                // Until their leases expire, other nodes may be unaware of the unapplied commit, and their reads would
+                // miss it.
                 tokio::select! {
                     () = self.coordinator.is_outlived() => {}
                     () = tokio::time::sleep(SETTLES) => {}
@@ -214,7 +221,7 @@ impl Drive {
                 Effect::FinishedElsewhere(p) => {
                     tracing::error!(
                         transaction = %self.machine.gid(p), participant = %p,
-                        "a prepared transaction was finished by somebody else; compare the sites"
+                        "a prepared transaction was resolved outside this coordinator; check the sites for inconsistencies"
                     );
                 }
                 Effect::Sweep(p) => self.coordinator.recover(recovery::Input::Sweep(p)),
@@ -228,7 +235,7 @@ impl Drive {
         }
     }
 
-    /// Has a request's answer come back as an input.
+    /// Starts a request whose result becomes an input to the state machine.
     fn ask(&mut self, request: impl Future<Output = Input> + Send + 'static) {
         self.under_way.push(request.boxed());
     }
@@ -255,9 +262,9 @@ impl Drive {
             };
             match branch.prepare(&name).await {
                 Ok(()) => Vote::Yes,
-                // Of an error that the site has no name for, nobody knows what it has ended.
+                // After an unclassified error, the state of the branch is unknown.
                 Err(error) if is_lost(&error) || error.kind() == ErrorKind::Internal => {
-                    tracing::debug!(%name, %error, "no vote");
+                    tracing::debug!(%name, %error, "the result of prepare is unknown");
                     Vote::Unknown
                 }
                 Err(error) => Vote::No(error),
@@ -272,7 +279,8 @@ impl Drive {
         }));
     }
 
-    /// Draws the commit's timestamp. The commit does without one if there is none to be had, and waits for none if the last ones had none.
+    /// Requests the commit timestamp. The commit proceeds without one if none is available, and does not wait for it if
+    /// the previous request failed.
     fn draw(&mut self) {
         let Some(term) = self.coordinator.term.clone().filter(|_| self.stamp.is_none()) else { return };
         let coordinator = self.coordinator.clone();
@@ -296,7 +304,7 @@ impl Drive {
         }));
     }
 
-    /// Records the decision, in one write with the branch at home if there is one.
+    /// Writes the decision record, atomically with the home participant's branch if there is one.
     fn log(&mut self, decision: &Decision, with: Option<ParticipantId>) {
         let (branch, home) = (with.and_then(|p| self.branch(p)), self.coordinator.home.clone());
         let (mut decision, stamp, id) = (decision.clone(), self.stamp.clone(), self.id);
@@ -324,8 +332,9 @@ impl Drive {
         }));
     }
 
-    /// What became of the record: its write was given to the journal once, so the end of that write is the answer, and final. After an
-    /// indeterminate end the journal takes no writes any more, and the next start of the node finds out.
+    /// Reports whether the decision was recorded. The record was submitted to the journal exactly once, so the result
+    /// of that write is final. After an indeterminate result the journal rejects all writes, and the outcome is
+    /// determined when the node restarts.
     fn ask_log(&mut self) {
         let Some(decided) = self.decided.clone() else { return };
         self.ask(decided.map(|outcome| match outcome {
@@ -337,10 +346,10 @@ impl Drive {
 
     fn finish(&mut self, p: ParticipantId, commit: bool) {
         let Some(part) = self.parts.get(&p) else { return };
-        // The site may be reached by other options than when the transaction began.
+        // The site's connection options may have changed since the transaction began.
         let site = self.coordinator.site(p).unwrap_or_else(|| part.site.clone());
         let name = name(self.machine.gid(p));
-        // A task of its own: where it can be applied, it is, whatever this one waits for meanwhile.
+        // Use a separate task so that the decision is applied even while the driver waits for something else.
         let finishing = tokio::spawn(async move {
             let finished = match name {
                 Ok(name) => site.finish(&name, commit).await,
@@ -351,7 +360,7 @@ impl Drive {
                 Ok(Finished::Now) => Input::Aborted(p),
                 Ok(Finished::Missing) => Input::Missing(p),
                 Err(error) => {
-                    tracing::debug!(participant = %p, %error, commit, "a prepared branch could not be finished");
+                    tracing::debug!(participant = %p, %error, commit, "could not resolve prepared branch");
                     Input::Lost(p)
                 }
             }
@@ -385,7 +394,7 @@ impl Drive {
         self.parts.get(&p).map(|part| part.branch.clone())
     }
 
-    /// The commit's timestamp, once it is decided.
+    /// Returns the commit timestamp if the transaction has committed.
     fn committed(&self) -> Option<Timestamp> {
         self.decided.as_ref()?.peek()?.as_ref().ok().copied()
     }
@@ -396,11 +405,11 @@ impl Drive {
                 if !committed.pending.is_empty() {
                     tracing::warn!(
                         transaction = %self.id, pending = ?committed.pending,
-                        "committed, and yet to be applied by some participants"
+                        "transaction committed, but some participants have not applied it yet"
                     );
                     self.coordinator.read(snapshot::Input::Overdue(self.id));
                     if let Some(term) = &self.coordinator.term {
-                        // Before the client knows, so that it misses nothing at whatever node it asks next.
+                        // Notify all nodes before the client, so that its next read sees the commit on any node.
                         term.tell_all(&Question::Overdue(committed.pending)).await;
                     }
                 }
@@ -416,12 +425,12 @@ impl Drive {
             self.end_here().await;
         }
         if let Some(client) = self.client.take() {
-            // Whoever waited may be gone.
+            // The client may have disconnected.
             let _ = client.send(answer);
         }
     }
 
-    /// The outcome is known.
+    /// Runs the outcome hook, unless it has already run.
     async fn end_here(&mut self) {
         if let Some(ending) = self.ending.take() {
             ending.end(self.committed().is_some()).await;
@@ -438,11 +447,12 @@ impl Drive {
     }
 }
 
-/// What becomes of the transaction now that this node decides nothing more. What was not recorded by now never will be, and whoever finishes what is prepared undoes it.
+/// Determines the transaction's outcome after this node has lost the right to record decisions. An unrecorded decision
+/// will never be recorded, and recovery rolls back the prepared branches.
 async fn fate(decided: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>) -> Result<Timestamp> {
     let recorded = match decided {
         None => Some(None),
-        // The log's own answer is final.
+        // The result of the log write is final.
         Some(decided) => match tokio::time::timeout(FATE, decided).await {
             Ok(Ok(timestamp)) => Some(Some(timestamp)),
             Ok(Err(error)) if error.outcome() == Outcome::Determinate => Some(None),
@@ -452,18 +462,18 @@ async fn fate(decided: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>) ->
     match recorded {
         Some(Some(timestamp)) => Ok(timestamp),
         Some(None) => {
-            let why = "another node coordinates now; the transaction was rolled back";
-            Err(Error::new(ErrorKind::CoordinatorChanged, why).hint("Run the transaction again."))
+            let why = "the transaction was rolled back because the coordinator changed";
+            Err(Error::new(ErrorKind::CoordinatorChanged, why).hint("Retry the transaction."))
         }
         None => {
-            let why = "another node coordinates now; the outcome of the commit is not known";
+            let why = "the outcome of the commit is unknown because the coordinator changed";
             let error = Error::new(ErrorKind::StatementCompletionUnknown, why);
-            Err(error.hint("Look at its effects before running it again.").indeterminate())
+            Err(error.hint("Check whether the transaction took effect before retrying it.").indeterminate())
         }
     }
 }
 
-/// Whether nobody knows what a request did.
+/// Returns true if the error leaves the effect of the request unknown.
 fn is_lost(error: &Error) -> bool {
     error.outcome() == Outcome::Indeterminate || error.kind() == ErrorKind::SiteUnavailable
 }

@@ -1,9 +1,10 @@
-//! The last transactions over several participants that have ended, for `atoll.transactions_log`.
+//! History of recently finished distributed transactions, for `atoll.transactions_log`.
 //!
-//! A commit's entry is stored in the write that deletes its decision, so a crash loses neither: what is not in the history yet is still in the
-//! decision log. A rollback's entry is stored soon after it, which a crash may prevent: of a transaction that is presumed aborted nothing is recorded.
+//! A commit's entry is stored in the same write that deletes its decision record, so a crash cannot lose both. A
+//! rollback's entry is stored shortly after the rollback and may be lost in a crash, because presumed abort logs
+//! nothing.
 //!
-//! Invariant: never more than [`KEPT`] entries, in memory and in the store.
+//! Invariant: memory and the store each hold at most [`MAX_ENTRIES`] entries.
 
 use crate::persist;
 use atoll_model::{ParticipantId, Result, Timestamp};
@@ -14,19 +15,19 @@ use std::collections::VecDeque;
 
 const FORMAT: u32 = 1;
 
-/// How many are remembered.
+/// Maximum number of entries retained.
 const KEPT: usize = 1000;
 
-/// A transaction that has ended.
+/// A finished transaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) transaction: TransactionId,
     pub(crate) committed: bool,
     pub(crate) participants: Vec<ParticipantId>,
-    /// Microseconds since 1970 at which its commit began.
+    /// Start time of the commit, in microseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) began: Option<i64>,
-    /// Microseconds since 1970.
+    /// End time, in microseconds since the Unix epoch.
     pub(crate) ended: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reason: Option<String>,
@@ -40,24 +41,24 @@ impl Entry {
     }
 }
 
-/// The entries, the oldest first, and which of them the store has.
+/// The history entries, oldest first, and their persistence state.
 #[derive(Default)]
 pub(crate) struct History {
     entries: VecDeque<Entry>,
-    /// So many at the front are stored.
+    /// Number of leading entries that are already stored.
     stored: usize,
-    /// Keys of entries that are stored and not kept any more.
+    /// Keys of evicted entries that must still be deleted from the store.
     stale: Vec<Vec<u8>>,
 }
 
-/// What a write is to change.
+/// History changes to be written to the store.
 pub(super) struct Changes {
     new: Vec<Entry>,
     stale: Vec<Vec<u8>>,
 }
 
 impl History {
-    /// What earlier runs have stored.
+    /// Loads the history stored by earlier incarnations.
     pub(crate) fn read(branch: &dyn Branch) -> Result<Self> {
         let entries: VecDeque<Entry> = persist::list(branch, "ended transaction", persist::HISTORY, FORMAT)?.into();
         let mut history = History { stored: entries.len(), entries, stale: vec![] };
@@ -81,21 +82,21 @@ impl History {
         }
     }
 
-    /// The entries, the newest first.
+    /// Returns the entries, newest first.
     pub(super) fn newest(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().rev()
     }
 
-    /// What the store does not know yet; it is taken to know it from now on.
+    /// Returns the unwritten changes and marks them as stored.
     pub(super) fn take_changes(&mut self) -> Changes {
         let new = self.entries.range(self.stored..).cloned().collect();
         self.stored = self.entries.len();
         Changes { new, stale: std::mem::take(&mut self.stale) }
     }
 
-    /// The store does not know it after all.
+    /// Marks `changes` as unwritten again after a failed write.
     pub(super) fn give_back(&mut self, changes: Changes) {
-        // Writing an entry twice does no harm, nor does deleting one that is not there.
+        // Writing an entry twice or deleting a missing one is harmless.
         self.stored = self.stored.saturating_sub(changes.new.len());
         self.stale.extend(changes.stale);
     }
@@ -134,7 +135,7 @@ mod tests {
         let first = history.take_changes();
         assert_eq!((first.new.len(), first.stale.len()), (10, 0));
         assert!(history.take_changes().is_empty());
-        // More than are kept: five of those that were stored go, and nothing of the others.
+        // Exceed the limit by five, which evicts five stored entries and no new ones.
         (10..10 + KEPT as u64 - 5).for_each(|n| history.add(entry(n)));
         let second = history.take_changes();
         assert_eq!((second.new.len(), second.stale.len()), (KEPT - 5, 5));

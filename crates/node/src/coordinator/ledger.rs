@@ -1,12 +1,12 @@
-//! Which pairs of participants commits have had in common, and when: enough to tell whether snapshots that were taken at different
-//! times fit each other.
+//! Tracks when commits last spanned each pair of participants, to decide whether snapshots taken at different times are
+//! consistent.
 //!
-//! Snapshots of two participants, taken at any times in an interval, show everything or nothing of each commit if no commit over both
-//! had its window open (from its admission to the last acknowledgement) in that interval. For each pair, the last moment at which a window
-//! was open is all that has to be remembered.
+//! A commit's window lasts from its admission to its last acknowledgement. Snapshots of two participants taken within
+//! an interval see all or none of each commit if no commit spanning both had its window open during that interval. It
+//! is therefore enough to record, for each pair, the last time that a window was open.
 //!
-//! Invariant: [`Ledger::fits`] is never true when a window was open; it may be false although none was, if one opened after the snapshots
-//! and before the question.
+//! Invariant: [`CommitLedger::is_consistent`] never returns true if a window was open. It may return false unnecessarily if a window
+//! opened between the snapshots and the check.
 
 use atoll_model::ParticipantId;
 use atoll_protocol::TransactionId;
@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A moment: how much had happened here by then, and the time, for other nodes.
+/// A point in time: the local event count, and a clock reading for checks on other nodes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     happened: u64,
@@ -32,7 +32,8 @@ struct Window {
 pub(super) struct Ledger {
     happened: u64,
     windows: HashMap<TransactionId, Window>,
-    /// By pair, the smaller one first: when a window was last seen open. As many as there are pairs of participants, at most.
+    /// The last time that a window was open for each pair of participants (smaller ID first). Bounded by the number of
+    /// pairs.
     last: HashMap<(ParticipantId, ParticipantId), Moment>,
 }
 
@@ -67,17 +68,18 @@ impl Ledger {
         if let Some(window) = self.windows.remove(&id)
             && window.admitted
         {
-            // It showed nothing to anybody, but that costs a retry at most.
+            // The commit never became visible, but recording it costs readers at most one retry.
             self.stamp(&window.participants);
         }
     }
 
-    /// Whether snapshots of `new` fit each other and those of `all`, if all of them were taken since the moment.
+    /// Returns true if the snapshots of `new` are consistent with each other and with those of `all`. All snapshots
+    /// must have been taken after `since`.
     pub(super) fn fits(&self, all: &[ParticipantId], new: &[ParticipantId], since: Moment) -> bool {
         new.iter().all(|new| self.closed_before(all, *new, |last| last.happened <= since.happened))
     }
 
-    /// As [`Ledger::fits`], of snapshots that were taken no longer ago than this.
+    /// Like [`CommitLedger::is_consistent`], for snapshots that are at most `max_age` old.
     pub(super) fn fits_of_late(&self, all: &[ParticipantId], new: &[ParticipantId], of_late: Duration) -> bool {
         new.iter().all(|new| self.closed_before(all, *new, |last| last.at.elapsed() > of_late))
     }
@@ -128,19 +130,19 @@ mod tests {
         let before = ledger.now();
         assert!(ledger.fits(&[A], &[B], before));
         ledger.enter(id(1), &[B, A]);
-        assert!(ledger.fits(&[A], &[B], before), "it shows nothing before it is admitted");
+        assert!(ledger.fits(&[A], &[B], before), "a commit is invisible before admission");
         ledger.admit(id(1));
         let during = ledger.now();
         assert!(!ledger.fits(&[A], &[B], before));
         assert!(!ledger.fits(&[A], &[B], during));
         assert!(
             ledger.fits(&[A], &[C], before) && ledger.fits(&[C], &[B], before),
-            "one of its participants is not enough"
+            "a commit that covers only one of the two participants does not conflict"
         );
         ledger.applied(id(1), A);
         assert!(!ledger.fits(&[A], &[B], during));
         ledger.applied(id(1), B);
-        assert!(!ledger.fits(&[C, A], &[B], during), "it was open since");
+        assert!(!ledger.fits(&[C, A], &[B], during), "the window was open after the first snapshot");
         assert!(ledger.fits(&[C, A], &[B], ledger.now()));
         assert!(
             !ledger.fits_of_late(&[A], &[B], Duration::from_secs(60)) && ledger.fits_of_late(&[A], &[C], Duration::MAX)

@@ -1,7 +1,7 @@
-//! The decision log: records among the node's own values, at the embedded participant.
+//! The decision log, stored in the node's metadata at the embedded participant.
 //!
-//! Invariant: a record is durable before it is told to be, and in the same durable write as the embedded participant's own part of the
-//! transaction. Deleting one need not be durable, so deletions are collected and written many at a time.
+//! Invariant: a record is durable before it is reported as logged, and is written atomically with the embedded
+//! participant's branch of the transaction. Deletions need not be durable, so they are batched.
 
 use super::history::{Entry, History};
 use crate::persist;
@@ -14,27 +14,27 @@ use std::time::Duration;
 
 const FORMAT: u32 = 1;
 
-/// How long a record that is not needed any more may stay.
+/// Interval between deletions of obsolete records.
 const PERIOD: Duration = Duration::from_millis(200);
 
-/// Deletions in one write.
+/// Maximum number of deletions per write.
 const AT_ONCE: usize = 1024;
 
-/// Deletions that wait at most. What is not taken is found again at the next start.
+/// Maximum number of queued deletions. Records beyond this limit are found again at the next startup.
 const MOST: usize = 64 * AT_ONCE;
 
-/// All records.
+/// Reads all decision records.
 pub(crate) fn read(branch: &dyn Branch) -> Result<Vec<Decision>> {
     persist::list(branch, "decision", persist::DECISIONS, FORMAT)
 }
 
-/// Puts a record into the branch whose commit is the decision.
+/// Writes a decision record to `branch`. Committing that branch decides the transaction.
 pub(super) fn write(branch: &dyn Branch, decision: &Decision) -> Result<()> {
     persist::require_durable(branch)?;
     persist::write(branch, &persist::decision(&decision.transaction), FORMAT, decision)
 }
 
-/// Records to be deleted.
+/// Deletes obsolete decision records and stores the transaction history in the background.
 pub(super) struct Forgotten(Arc<Waiting>);
 
 struct Waiting {
@@ -49,17 +49,17 @@ impl Forgotten {
         Forgotten(waiting)
     }
 
-    /// Remembers how a transaction has ended.
+    /// Adds a finished transaction to the history.
     pub(super) fn note(&self, entry: Entry) {
         self.0.history.lock().add(entry);
     }
 
-    /// The transactions that have ended, the newest first.
+    /// Returns the finished transactions, newest first.
     pub(super) fn ended(&self) -> Vec<Entry> {
         self.0.history.lock().newest().cloned().collect()
     }
 
-    /// Has a record deleted, some time; its entry in the history was noted before.
+    /// Queues a record for deletion. Its history entry must already have been added.
     pub(super) fn add(&self, decision: Decision) {
         let mut decisions = self.0.decisions.lock();
         if decisions.len() < MOST {
@@ -67,7 +67,7 @@ impl Forgotten {
         }
     }
 
-    /// Deletes what waits, now.
+    /// Writes all queued deletions and history changes now.
     pub(super) async fn flush(&self, home: &Arc<dyn Site>) -> Result<()> {
         while delete(&self.0, home).await? {}
         Ok(())
@@ -81,11 +81,11 @@ async fn run(waiting: Weak<Waiting>, home: Arc<dyn Site>) {
         let Some(waiting) = waiting.upgrade() else { return };
         match delete(&waiting, &home).await {
             Ok(_) => works = true,
-            // The coordinator that follows finds what is left.
+            // The next coordinator finds the remaining records.
             Err(error) if error.kind() == ErrorKind::CoordinatorChanged => return,
             Err(error) => {
                 if works {
-                    tracing::warn!(%error, "records of finished transactions cannot be deleted yet; trying again");
+                    tracing::warn!(%error, "could not delete decision records of finished transactions; retrying");
                 }
                 works = false;
             }
@@ -93,14 +93,14 @@ async fn run(waiting: Weak<Waiting>, home: Arc<dyn Site>) {
     }
 }
 
-/// Deletes some; false: there were none.
+/// Writes one batch of deletions, together with the history changes. Returns false if there was nothing to write.
 async fn delete(waiting: &Waiting, home: &Arc<dyn Site>) -> Result<bool> {
     let some: Vec<Decision> = {
         let mut decisions = waiting.decisions.lock();
         let from = decisions.len().saturating_sub(AT_ONCE);
         decisions.split_off(from)
     };
-    // After the decisions were taken, so that it has their entries.
+    // Take the history changes after the decisions, so that they include the entries for those decisions.
     let history = waiting.history.lock().take_changes();
     if some.is_empty() && history.is_empty() {
         return Ok(false);

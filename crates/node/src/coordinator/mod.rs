@@ -1,18 +1,22 @@
-//! The coordinator of transactions over several participants: it drives the machines of [`atoll_protocol`].
+//! The transaction coordinator: runs transactions that span several participants by driving the state machines of
+//! [`atoll_protocol`].
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `drive` | one commit: a task of its own, which goes on when the client's session has gone |
-//! | `running` | the commits that are under way, and what views show of transactions |
-//! | `history` | how the last ones have ended |
-//! | `log` | the decision log, in the node's own values at the embedded participant |
-//! | `recover` | finds and finishes what earlier runs of this node, or lost requests, have left at the sites |
-//! | `reads` | opens the snapshots of reads over several participants |
-//! | `ledger` | which participants commits have had in common, and when: for reads that come to a participant later |
+//! | `drive` | runs one commit in its own task, which outlives the client's session |
+//! | `running` | commits in progress, and the data for the transaction views |
+//! | `history` | outcomes of recent transactions |
+//! | `log` | the decision log, stored in the node's metadata at the embedded participant |
+//! | `recover` | resolves prepared branches left by earlier incarnations or lost requests |
+//! | `reads` | opens consistent snapshots across participants |
+//! | `ledger` | when commits last spanned each pair of participants, for reads that add a participant later |
 //!
-//! Invariants: a transaction is active from before its first effect until its machine is done; a driver that panics leaves it active, so
-//! that recovery does not take it for one that never decided. The number of a run is durable before its coordinator exists. No
-//! background task keeps the node, so a node that is dropped takes its coordinator with it.
+//! Invariants:
+//!
+//! - A transaction is active from before its first effect until its state machine finishes. A driver that panics leaves
+//!   it active, so that recovery does not treat it as undecided.
+//! - An incarnation number is durable before its coordinator is created.
+//! - No background task keeps the node alive, so dropping the node also drops its coordinator.
 
 mod drive;
 mod history;
@@ -43,14 +47,14 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// How transactions over several participants are run.
+/// Options for transactions that span several participants.
 #[derive(Clone, Copy, Debug)]
 pub struct TransactionOptions {
-    /// For the votes, for any answer of a site, and for the answer to the client.
+    /// Timeout for collecting votes, for each response from a site, and for responding to the client.
     pub timeout: Duration,
-    /// Between attempts at a site that does not answer.
+    /// Backoff between attempts to reach an unresponsive site.
     pub retry: Backoff,
-    /// Between looks for prepared transactions at a site where all is well.
+    /// Interval between scans for prepared transactions on a healthy site.
     pub sweep: Duration,
 }
 
@@ -58,27 +62,28 @@ impl Default for TransactionOptions {
     fn default() -> Self {
         TransactionOptions {
             timeout: Duration::from_secs(30),
-            // A site that is back is used again within seconds, so what it has yet to apply should not take longer.
+            // A recovered site is used again within seconds, so its pending commits should be applied as quickly.
             retry: Backoff { most: Duration::from_secs(2), ..Backoff::default() },
             sweep: Duration::from_secs(60),
         }
     }
 }
 
-/// What a coordinator knows of earlier runs.
+/// State from earlier incarnations with which a coordinator starts.
 pub(crate) struct Past {
     pub(crate) cluster: ClusterId,
-    /// This run, whose number is durable by now.
+    /// The current incarnation. Its number is already durable.
     pub(crate) me: Incarnation,
-    /// What earlier runs have decided and not forgotten: of this node, if another one leads the term, otherwise of all.
+    /// Decisions of earlier incarnations that are still in the log. Covers all nodes if this node is the cluster
+    /// coordinator, and otherwise only this node.
     pub(crate) decisions: Vec<Decision>,
-    /// How transactions of earlier runs have ended.
+    /// Outcomes of the transactions of earlier incarnations.
     pub(crate) history: History,
-    /// It may say what becomes of transactions that are in doubt: it knows all decisions that there are.
+    /// True if the coordinator has access to all decisions and may therefore resolve in-doubt transactions.
     pub(crate) settles: bool,
 }
 
-/// The coordinator.
+/// The node's transaction coordinator.
 pub(crate) struct Coordinator {
     options: TransactionOptions,
     names: Names,
@@ -88,27 +93,27 @@ pub(crate) struct Coordinator {
     began: Instant,
     sites: Arc<Sites>,
     home: Arc<dyn Site>,
-    /// Others run transactions as well.
+    /// The current term, if other nodes also run transactions.
     term: Option<Arc<Term>>,
     sequence: AtomicU64,
     active: Mutex<BTreeMap<TransactionId, Running>>,
     reads: Mutex<reads::Reads>,
     recovery: Mutex<Recovery>,
-    /// Recovery may have to wake up at another time.
+    /// Notified when the recovery task's next wake-up time may have changed.
     wake: Arc<Notify>,
-    /// There is no participant but home, so nothing here is needed.
+    /// True if the home participant is the only one, so that no coordination is needed.
     alone: AtomicBool,
-    /// Until when commits and reads are likely to meet, in microseconds since this began.
+    /// Time until which reads are likely to overlap commits, in microseconds since the coordinator started.
     busy_until: AtomicU64,
-    /// Commits have had timestamps of late.
+    /// True if the most recent request for a commit timestamp succeeded.
     has_timestamps: AtomicBool,
-    /// Another node coordinates now.
+    /// Set when another node has become the cluster coordinator.
     abandoned: watch::Sender<bool>,
     forgotten: log::Forgotten,
 }
 
 impl Coordinator {
-    /// Begins, and with it recovery. Needs a tokio runtime.
+    /// Creates the coordinator and starts recovery. Requires a Tokio runtime.
     pub(crate) fn begin(
         options: TransactionOptions,
         past: Past,
@@ -126,13 +131,13 @@ impl Coordinator {
             since: if term.as_ref().is_none_or(|term| term.leads()) { me.run } else { 0 },
             ..recovery::Options::new(past.cluster, me)
         };
-        // Sites that are in no catalog any more have no copies that somebody could miss.
+        // A site that is no longer in the catalog holds no replicas, so decisions need not be applied there.
         let gone: BTreeSet<ParticipantId> = past.decisions.iter().flat_map(|d| d.prepared.iter().copied()).collect();
         let gone = gone.into_iter().filter(|p| !others.contains(p));
         let now = Time::default();
         let (mut recovery, mut effects) = Recovery::begin(now, settings, others.iter().copied(), past.decisions);
         for p in gone {
-            tracing::warn!(participant = %p, "decisions name a participant that is no site any more");
+            tracing::warn!(participant = %p, "the decision log refers to a participant that is no longer a site");
             effects.extend(recovery.step(now, recovery::Input::Remove(p)));
         }
         let names = names(sites.clone(), home.participant());
@@ -164,7 +169,7 @@ impl Coordinator {
         coordinator
     }
 
-    /// This run of this node.
+    /// Returns this node's current incarnation.
     pub(crate) fn me(&self) -> Incarnation {
         self.me
     }
@@ -173,22 +178,22 @@ impl Coordinator {
         self.cluster
     }
 
-    /// Whether all transactions have one participant.
+    /// Returns true if there is only one participant, so that no transaction is distributed.
     pub(crate) fn is_alone(&self) -> bool {
         self.alone.load(Ordering::Relaxed)
     }
 
-    /// Whether the reads of a transaction have to fit each other, and show all that was committed.
+    /// Returns true if a transaction's reads must be mutually consistent and include all acknowledged commits.
     pub(crate) fn guards_reads(&self, options: &BranchOptions) -> bool {
         !self.is_alone() && options.read_consistency != ReadConsistency::Site
     }
 
-    /// Whether a participant is the one with the decision log.
+    /// Returns true if `participant` is the home participant, which stores the decision log.
     pub(crate) fn is_home(&self, participant: ParticipantId) -> bool {
         self.home.participant() == participant
     }
 
-    /// Looks after the sites of the catalog in force.
+    /// Registers the participants of the current catalog with recovery.
     pub(crate) fn catalog_changed(self: &Arc<Self>, participants: impl Iterator<Item = ParticipantId>) {
         let others: BTreeSet<ParticipantId> = participants.filter(|p| !self.is_home(*p)).collect();
         if others.is_empty() {
@@ -196,12 +201,13 @@ impl Coordinator {
         }
         self.alone.store(false, Ordering::Relaxed);
         for p in others {
-            // What is known already stays as it is. A site that was dropped is looked after to the end of this run.
+            // Adding a known participant has no effect. Recovery covers a dropped site until this incarnation ends.
             self.recover(recovery::Input::Add(p));
         }
     }
 
-    /// Finishes what a lost run of another node has left, now that it can decide nothing more. `log`: all decisions there are.
+    /// Recovers the transactions of another node's failed incarnation. That incarnation must be unable to record
+    /// further decisions, and `log` must contain all decisions.
     pub(crate) fn takes_over(self: &Arc<Self>, who: Incarnation, log: Vec<Decision>) {
         let its = |decision: &Decision| {
             let by = decision.transaction.coordinator;
@@ -211,7 +217,7 @@ impl Coordinator {
         self.recover(recovery::Input::Died { node: who.node, through: who.run, log });
     }
 
-    /// Whether nothing of lost coordinators is left at the participants that can be reached.
+    /// Returns true if no reachable participant has unresolved branches of failed coordinators.
     pub(crate) fn is_settled(&self) -> bool {
         let is_up = |p: &ParticipantId| self.site(*p).is_some_and(|site| !site.is_down());
         let reached: Vec<ParticipantId> =
@@ -220,7 +226,7 @@ impl Coordinator {
         reached.into_iter().all(|p| recovery.is_settled(p))
     }
 
-    /// Ends the commits under way, and recovery.
+    /// Stops recovery and all commits in progress.
     pub(crate) fn abandon(&self) {
         self.abandoned.send_replace(true);
     }
@@ -229,7 +235,7 @@ impl Coordinator {
         *self.abandoned.borrow()
     }
 
-    /// Resolves when the term is over at all nodes, and another one has begun.
+    /// Resolves when the term has ended on all nodes and a new term has started.
     async fn is_outlived(&self) {
         match &self.term {
             Some(term) => term.links().outlived().await,
@@ -237,13 +243,13 @@ impl Coordinator {
         }
     }
 
-    /// Resolves when another node coordinates.
+    /// Resolves when another node has become the cluster coordinator.
     async fn is_abandoned(&self) {
-        // The sender is this coordinator's own, so it does not go before.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.abandoned.subscribe().wait_for(|abandoned| *abandoned).await;
     }
 
-    /// Writes down what is still to be written.
+    /// Flushes pending changes to the decision log and the history.
     pub(crate) async fn close(&self) -> Result<()> {
         self.forgotten.flush(&self.home).await
     }
@@ -252,7 +258,7 @@ impl Coordinator {
         Time(self.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX))
     }
 
-    /// Waits until a time of the machines; for ever without one.
+    /// Sleeps until the given state machine time, or forever if it is `None`.
     async fn until(&self, time: Option<Time>) {
         match time {
             Some(time) => tokio::time::sleep_until(self.began + Duration::from_millis(time.0)).await,
@@ -260,7 +266,7 @@ impl Coordinator {
         }
     }
 
-    /// A site of a participant.
+    /// Returns one of the participant's sites.
     pub(crate) fn site(&self, participant: ParticipantId) -> Option<Arc<dyn Site>> {
         if self.is_home(participant) { Some(self.home.clone()) } else { self.sites.of_participant(participant) }
     }
@@ -268,12 +274,12 @@ impl Coordinator {
 
 impl Drop for Coordinator {
     fn drop(&mut self) {
-        // Recovery's task is to see that there is nothing left to look after.
+        // Wake the recovery task so that it exits.
         self.wake.notify_one();
     }
 }
 
-/// What clients are told of participants.
+/// Returns the participant names used in messages to clients.
 fn names(sites: Arc<Sites>, home: ParticipantId) -> Names {
     Names::new(move |participant| match sites.describe(participant) {
         Some(_) if participant == home => "the embedded sites".to_owned(),
@@ -283,7 +289,7 @@ fn names(sites: Arc<Sites>, home: ParticipantId) -> Names {
     })
 }
 
-/// Participants that prepare, unlike home.
+/// Returns all participants except the home participant, which does not prepare.
 fn others(sites: &Sites, home: &dyn Site) -> BTreeSet<ParticipantId> {
     let all = sites.participants();
     all.into_iter().filter(|p| *p != home.participant()).collect()

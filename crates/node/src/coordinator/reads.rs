@@ -1,12 +1,12 @@
-//! Snapshots of reads over several participants: the driver of [`atoll_protocol::snapshot`].
+//! Driver of [`atoll_protocol::snapshot`]: opens consistent snapshots for reads that span several participants.
 //!
-//! A reader's task hands the machine what happens to it and takes its turns from a channel; there is no task of the machine's own. What a
-//! commit is waiting for, its admission, goes to the commit's channel.
+//! The state machine has no task of its own. Each reader's task feeds it inputs and receives instructions over a
+//! channel. A commit receives its admission over its own channel.
 //!
-//! Each node knows its own commits. Where there are several, a read asks all of them: each has a reader in its machine, the snapshots are taken when all say so,
-//! and are good if none of them had a commit half done meanwhile.
+//! Each node tracks only its own commits. In a cluster, a read registers a reader on every node and takes the snapshots
+//! once all nodes allow it. The snapshots are valid if no node had a partially applied commit in the meantime.
 //!
-//! Invariant: a reader that is gone, however it went, is known to be gone, so it holds no commit up.
+//! Invariant: a reader is always unregistered when it ends, for whatever reason, so it cannot block a commit.
 
 use super::Coordinator;
 use super::ledger::{Ledger, Moment};
@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::Instant;
 
-/// The machine, and who waits for what it says.
+/// The snapshot state machine, and the channels of the commits and readers that wait on it.
 pub(super) struct Reads {
     snapshots: Snapshots,
     ledger: Ledger,
@@ -33,10 +33,10 @@ pub(super) struct Reads {
     next: u64,
 }
 
-/// For how many microseconds snapshots are opened with care after some did not go together.
+/// Time for which optimistic snapshots are disabled after a conflict, in microseconds.
 const BUSY: u64 = 100_000;
 
-/// Before a node that was lost is asked again, or is out.
+/// Delay before retrying after a node failed to respond.
 const PAUSE: Duration = Duration::from_millis(20);
 
 impl Reads {
@@ -50,7 +50,8 @@ impl Reads {
         }
     }
 
-    /// Tells the machine, and passes on what it says. The channels hold a few messages per commit and per attempt of a reader.
+    /// Feeds an input to the state machine and delivers its effects. Each channel holds only a few messages per commit
+    /// or read attempt.
     fn step(&mut self, now: atoll_protocol::Time, input: Input) {
         match &input {
             Input::Enter(id, participants) => self.ledger.enter(*id, participants),
@@ -62,7 +63,7 @@ impl Reads {
             match effect {
                 Effect::Admit(id) => {
                     self.ledger.admit(id);
-                    // A commit that is not there any more has panicked; its window stays open.
+                    // The receiver is missing only if the commit task panicked. Its window then stays open.
                     if let Some(commit) = self.commits.remove(&id) {
                         let _ = commit.send(());
                     }
@@ -75,7 +76,7 @@ impl Reads {
     }
 
     fn tell(&self, reader: ReaderId, turn: Turn) {
-        // One that has left is not told.
+        // The reader may already have left.
         if let Some(reader) = self.readers.get(&reader) {
             let _ = reader.send(turn);
         }
@@ -83,13 +84,13 @@ impl Reads {
 }
 
 impl Coordinator {
-    /// Tells the machine.
+    /// Feeds an input to the snapshot state machine.
     pub(super) fn read(&self, input: Input) {
         let mut reads = self.reads.lock();
         reads.step(self.now(), input);
     }
 
-    /// A commit asks for its second phase; the channel is told once.
+    /// Requests admission to the second phase of a commit. `admitted` receives one message when it is granted.
     pub(super) fn enter(&self, id: TransactionId, participants: Vec<ParticipantId>, admitted: UnboundedSender<()>) {
         let mut reads = self.reads.lock();
         reads.commits.insert(id, admitted);
@@ -102,10 +103,10 @@ impl Coordinator {
         reads.step(self.now(), Input::Withdraw(id));
     }
 
-    /// Waits until a participant shows everything that clients were told to be committed there.
+    /// Waits until all commits that were acknowledged to clients are visible at `participant`.
     ///
     /// # Errors
-    /// `SiteUnavailable`, at once if the site is down.
+    /// `SiteUnavailable`, immediately if the site is down.
     pub(crate) async fn clear(self: &Arc<Self>, participant: ParticipantId) -> Result<()> {
         let doubt = self.term.as_ref().map_or(0, |term| term.last_doubt(participant));
         if self.is_alone() || self.is_clear(participant) {
@@ -126,27 +127,29 @@ impl Coordinator {
             && self.reads.lock().snapshots.is_clear(participant)
     }
 
-    /// Another coordinator is gone that may have left something half done, anywhere. [`Coordinator::takes_over`] has to follow.
+    /// Records the failure of another coordinator, which may have left partially applied commits at any participant.
+    /// The caller must call [`Coordinator::take_over`] afterwards.
     pub(crate) fn loses(self: &Arc<Self>, who: Incarnation) {
-        // First, so that nothing that was found before settles a participant again.
+        // Notify recovery first, so that the result of an earlier scan cannot mark a participant as resolved again.
         self.recover(recovery::Input::Lost(who));
         for participant in self.sites.participants().into_iter().filter(|p| !self.is_home(*p)) {
             self.read(Input::Unsettled(participant));
         }
     }
 
-    /// Now, as [`Coordinator::fits`] wants it.
+    /// Returns the current time, for use with [`Coordinator::is_consistent`].
     pub(crate) fn moment(&self) -> Moment {
         self.reads.lock().ledger.now()
     }
 
-    /// Whether a snapshot of `new` that was just taken goes with those of others, taken since a moment.
+    /// Returns true if the snapshot just taken of `new` is consistent with the snapshots of `others`, which were taken
+    /// after `since`.
     pub(crate) async fn fits(&self, others: &[ParticipantId], new: ParticipantId, since: Moment) -> bool {
         let question = |of_late| Question::Fits { others: others.to_vec(), new, of_late };
         self.reads.lock().ledger.fits(others, &[new], since) && self.fits_elsewhere(since, question).await
     }
 
-    /// Whether snapshots of these participants, taken since a moment, go together.
+    /// Returns true if the snapshots of `participants`, all taken after `since`, are mutually consistent.
     async fn fit_together(&self, participants: &[ParticipantId], since: Moment) -> bool {
         let question = |of_late| Question::FitTogether { participants: participants.to_vec(), of_late };
         self.reads.lock().ledger.fits(participants, participants, since) && self.fits_elsewhere(since, question).await
@@ -155,32 +158,34 @@ impl Coordinator {
     async fn fits_elsewhere(&self, since: Moment, question: impl Fn(Duration) -> Question) -> bool {
         let Some(term) = &self.term else { return true };
         let asked = term.others().into_iter().map(async |who| {
-            // The other node counts back from when it looks, which is later than now.
+            // The other node measures the age from when it handles the request, so add a margin for the delay.
             let mut spare = Duration::from_millis(5);
             loop {
-                let asked = Instant::now();
+                let sent_at = Instant::now();
                 let of_late = since.at.elapsed() + spare;
                 match term.ask::<bool>(who.node, &question(of_late)).await {
-                    Ok(true) if since.at.elapsed() > of_late => spare = 2 * asked.elapsed(),
+                    Ok(true) if since.at.elapsed() > of_late => spare = 2 * sent_at.elapsed(),
                     Ok(fits) => return fits,
                     Err(_) => return false,
                 }
             }
         });
-        // What recovery has applied for a node that is gone is in nobody's ledger.
+        // Commits that recovery applied for a failed node are not in any ledger.
         join_all(asked).await.into_iter().all(|fits| fits) && !term.has_lost_since(since.at)
     }
 
-    /// As [`Coordinator::fits`], of this node's commits alone, for another node.
+    /// Like [`Coordinator::is_consistent`], but checks only this node's commits, on behalf of another node.
     pub(crate) fn fits_of_late(&self, all: &[ParticipantId], new: &[ParticipantId], of_late: Duration) -> bool {
         self.reads.lock().ledger.fits_of_late(all, new, of_late)
     }
 
-    /// Has snapshots of several participants taken once, and asks afterwards whether they go together: a round less than [`Coordinator::open`], if no
-    /// commit comes in between. Where one has of late, another is likely to.
+    /// Takes snapshots of several participants optimistically, and returns true if they turn out to be consistent.
+    ///
+    /// Saves one round trip over [`Coordinator::open_snapshots`] if no commit interferes. After a recent conflict another is
+    /// likely, so this returns false without trying.
     ///
     /// # Errors
-    /// Those of `take`.
+    /// Any error from `take`.
     pub(crate) async fn opens_at_once(
         &self,
         participants: &[ParticipantId],
@@ -191,7 +196,8 @@ impl Coordinator {
             return Ok(false);
         }
         let since = self.moment();
-        // What recovery applies is in nobody's ledger: either nothing is left to it by now, or whoever is lost later is known to be.
+        // Commits applied by recovery are not in any ledger. So require that recovery has no work left now. A node
+        // failure after this point is detected by the consistency check.
         if !participants.iter().all(|p| self.is_clear(*p)) {
             return Ok(false);
         }
@@ -203,11 +209,11 @@ impl Coordinator {
         Ok(fits)
     }
 
-    /// Has snapshots of several participants taken, again and again (`take` is told which attempt it is), until no commit was half done
-    /// meanwhile.
+    /// Takes snapshots of several participants, retrying until no commit was partially applied in the meantime. `take`
+    /// receives the attempt number.
     ///
     /// # Errors
-    /// Those of `take`; `SiteUnavailable` when a commit, or a node, cannot be waited for.
+    /// Any error from `take`, or `SiteUnavailable` if waiting for a commit or a node fails.
     pub(crate) async fn open<F>(
         self: &Arc<Self>,
         participants: Vec<ParticipantId>,
@@ -221,11 +227,11 @@ impl Coordinator {
         loop {
             let view = self.term.as_ref().map(|term| term.others()).unwrap_or_default();
             match self.open_once(&participants, &mut attempt, &take).await {
-                // Whoever has begun to take part meanwhile was not asked.
+                // Retry if the membership changed, because a node that joined in the meantime was not consulted.
                 Ok(()) if self.term.as_ref().is_none_or(|term| term.others() == view) => return Ok(()),
                 Ok(()) => {}
                 Err(Trouble::Told(error)) => return Err(error),
-                // It answers again soon, or is out.
+                // The node will soon either respond again or be removed from the term.
                 Err(Trouble::Lost(error)) if Instant::now() > until => return Err(error),
                 Err(Trouble::Lost(_)) => tokio::time::sleep(PAUSE).await,
             }
@@ -251,7 +257,7 @@ impl Coordinator {
             *attempt += 1;
             {
                 let mut taking = pin!(take(*attempt));
-                // Nobody says anything meanwhile, unless it cannot be waited for any longer.
+                // The only message expected while the snapshots are being taken is a failure.
                 let failing = select_all(watches.iter_mut().map(|watch| Box::pin(watch.turn(self))));
                 tokio::select! {
                     taken = &mut taking => taken.map_err(Trouble::Told)?,
@@ -265,7 +271,8 @@ impl Coordinator {
             if content.iter().all(|content| *content) {
                 return Ok(());
             }
-            // Who is content looks no more, but all have to in the next attempt. The others go on, so that they hold their commits up in the end.
+            // A node that accepted the snapshots has stopped watching, so register with it again for the next attempt.
+            // The other nodes keep their readers, so that they eventually hold back their commits.
             let renewed = watches.iter_mut().zip(content).filter(|(_, content)| *content);
             try_join_all(renewed.map(async |(watch, _)| {
                 *watch = self.watch(watch.whose(), participants).await?;
@@ -275,7 +282,7 @@ impl Coordinator {
         }
     }
 
-    /// Has a node look after a read, and waits until the snapshots may be taken. `None`: this one.
+    /// Registers a read on a node (`None` for this node) and waits until the snapshots may be taken.
     async fn watch(
         self: &Arc<Self>,
         who: Option<Incarnation>,
@@ -292,10 +299,10 @@ impl Coordinator {
         }
     }
 
-    /// Looks after the read of another node.
+    /// Watches this node's commits on behalf of a read on another node.
     ///
     /// # Errors
-    /// It is gone.
+    /// Fails if the requesting node has disconnected.
     pub(crate) async fn read_for(self: &Arc<Self>, participants: Vec<ParticipantId>, mut asker: Asker) -> Result<()> {
         let (mut reader, mut turns) = self.reader(&participants);
         loop {
@@ -329,13 +336,13 @@ impl Coordinator {
         (Reader { id, coordinator: self.clone(), done: false }, turns)
     }
 
-    /// The next turn, while time goes on.
+    /// Waits for the reader's next instruction, firing the state machine's timers in the meantime.
     async fn turn(&self, turns: &mut UnboundedReceiver<Turn>) -> Result<Turn> {
         loop {
             let wake = self.reads.lock().snapshots.wake_at();
             tokio::select! {
                 turn = turns.recv() => {
-                    return turn.ok_or_else(|| Error::internal("a reader was forgotten"));
+                    return turn.ok_or_else(|| Error::internal("snapshot reader was unregistered unexpectedly"));
                 }
                 () = self.until(wake) => self.read(Input::Tick),
             }
@@ -343,15 +350,15 @@ impl Coordinator {
     }
 }
 
-/// Why snapshots could not be opened.
+/// The reason why snapshots could not be opened.
 enum Trouble {
-    /// That is the answer.
+    /// An error to return to the caller without retrying.
     Told(Error),
-    /// Another node did not answer.
+    /// Another node did not respond.
     Lost(Error),
 }
 
-/// Who looks whether a commit is half done.
+/// A reader, on this or another node, that watches for partially applied commits.
 enum Watch {
     Here((Reader, UnboundedReceiver<Turn>)),
     There(Elsewhere),
@@ -372,7 +379,7 @@ impl Watch {
         }
     }
 
-    /// The snapshots are taken: whether they are good, or may be taken once more.
+    /// Reports that the snapshots were taken. Returns true if they are valid, or false if they must be taken again.
     async fn opened(&mut self, coordinator: &Coordinator) -> Result<bool, Trouble> {
         match self {
             Watch::Here((reader, _)) => coordinator.read(Input::Opened(reader.id)),
@@ -392,14 +399,14 @@ impl Watch {
 }
 
 fn out_of_order() -> Error {
-    Error::internal("a read was told something out of order")
+    Error::internal("snapshot reader received a message out of order")
 }
 
-/// A reader that the machine knows.
+/// A reader registered with the state machine. Unregisters itself on drop.
 struct Reader {
     id: ReaderId,
     coordinator: Arc<Coordinator>,
-    /// The machine has let it go.
+    /// True if the state machine has already removed the reader.
     done: bool,
 }
 
@@ -414,11 +421,11 @@ impl Drop for Reader {
     }
 }
 
-/// Snapshots that were to be added to others do not go with them.
+/// Returns the error for a new snapshot that is inconsistent with the transaction's earlier snapshots.
 pub(crate) fn torn() -> Error {
     Error::new(
         ErrorKind::SerializationFailure,
-        "could not serialize access: a transaction over several sites has committed since the first of them was read",
+        "could not serialize access due to a concurrent commit on multiple sites",
     )
     .hint("The transaction might succeed if retried.")
 }

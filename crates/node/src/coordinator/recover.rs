@@ -1,6 +1,7 @@
-//! Recovery's driver: asks sites what is prepared there, and finishes what nobody else will.
+//! Recovery driver: lists the prepared transactions at each site and resolves the orphaned ones.
 //!
-//! Invariant: which transactions are active is looked up after a site's list has come, so one that is on the list and not active is over.
+//! Invariant: the set of active transactions is read after a site's list arrives. A transaction that is listed but not
+//! active has therefore ended.
 
 use super::Coordinator;
 use atoll_ports::site::{Finished, PreparedName, Site};
@@ -9,7 +10,7 @@ use atoll_protocol::{Gid, snapshot};
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
-/// Calls the machine when it wants to be called, until the coordinator is gone.
+/// Fires the recovery state machine's timers until the coordinator is dropped.
 pub(super) async fn run(coordinator: Weak<Coordinator>, wake: Arc<Notify>) {
     loop {
         let Some((began, at)) = coordinator.upgrade().map(|this| (this.began, this.recovery.lock().wake_at())) else {
@@ -31,7 +32,7 @@ pub(super) async fn run(coordinator: Weak<Coordinator>, wake: Arc<Notify>) {
 }
 
 impl Coordinator {
-    /// Tells the machine, and does what it wants.
+    /// Feeds an input to the recovery state machine and applies its effects.
     pub(super) fn recover(self: &Arc<Self>, input: Input) {
         let effects = {
             let mut machine = self.recovery.lock();
@@ -50,10 +51,11 @@ impl Coordinator {
                 },
                 Effect::Commit(gid) => self.finish(gid, true),
                 Effect::Abort(gid) => self.finish(gid, false),
-                // No participant records decisions but the node's own: the name is not one of this version's.
+                // Only the home participant records decisions, so this version cannot have created the branch.
                 Effect::Ask(gid) => self.recover(Input::Failed(gid)),
                 Effect::Settled(participant) => {
-                    // Somebody may have been lost since; nobody is while this is locked.
+                    // Check again, because a coordinator may have failed since. Holding the lock prevents a new failure
+                    // from being recorded.
                     let machine = self.recovery.lock();
                     if machine.is_settled(participant) {
                         self.read(snapshot::Input::Settled(participant));
@@ -81,10 +83,10 @@ async fn list(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, round: u64) {
     let Some(this) = coordinator.upgrade() else { return };
     let names = match listed {
         Ok(names) if this.settles => names,
-        // What is in doubt is left to others, and is not shown.
+        // Leave in-doubt transactions to other nodes. Their changes remain invisible.
         Ok(_) => vec![],
         Err(error) => {
-            tracing::debug!(participant = %participant, %error, "prepared transactions could not be listed");
+            tracing::debug!(participant = %participant, %error, "could not list prepared transactions");
             return this.recover(Input::ListFailed { participant, round });
         }
     };
@@ -104,8 +106,9 @@ async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, c
     let Some(this) = coordinator.upgrade() else { return };
     match finished {
         Ok(found) => {
-            tracing::info!(%gid, commit, ?found, "finished a prepared transaction");
-            // A commit is told of when its record is deleted; of a branch of this run, its coordinator tells.
+            tracing::info!(%gid, commit, ?found, "resolved a prepared transaction");
+            // Commits enter the history when their record is deleted. Branches of this incarnation are recorded by
+            // their own commit driver.
             if !commit && found == Finished::Now && gid.transaction.coordinator != this.me {
                 let why = "no decision was recorded before a restart";
                 this.note_branches(gid.transaction, vec![gid.participant], false, why);
@@ -113,13 +116,13 @@ async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, c
             this.recover(Input::Finished(gid));
         }
         Err(error) => {
-            tracing::debug!(%gid, %error, "a prepared transaction could not be finished");
+            tracing::debug!(%gid, %error, "could not resolve prepared transaction");
             this.recover(Input::Failed(gid));
         }
     }
 }
 
-/// A branch's name, as the port has it.
+/// Converts a global transaction ID to the name of its prepared branch.
 pub(super) fn name(gid: Gid) -> atoll_model::Result<PreparedName> {
     PreparedName::new(gid.to_string())
 }

@@ -1,6 +1,7 @@
-//! The commits over several participants that are under way, what is prepared at the sites, and how both are shown.
+//! Tracks distributed commits in progress, and reports them and the sites' prepared branches to the system views.
 //!
-//! Invariant: a branch is ended by hand only if neither this node nor a decision that it knows of says what is to become of it.
+//! Invariant: a branch can be resolved manually only if that contradicts neither a running commit nor a decision known
+//! to this node.
 
 use super::Coordinator;
 use super::history::Entry;
@@ -14,22 +15,22 @@ use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// A commit that is under way.
+/// A commit in progress.
 pub(super) struct Running {
-    /// The transaction's number in this process.
+    /// The transaction's process-local number.
     pub(super) number: u64,
     pub(super) participants: Vec<ParticipantId>,
-    /// Microseconds since 1970.
+    /// Start time of the commit, in microseconds since the Unix epoch.
     pub(super) began: i64,
     pub(super) state: TransactionState,
-    /// Participants that have yet to apply the decision.
+    /// Participants that have not applied the decision yet.
     pub(super) pending: BTreeSet<ParticipantId>,
-    /// When it commits, as the cluster counts time.
+    /// The cluster-wide commit timestamp.
     pub(super) timestamp: Option<Timestamp>,
 }
 
 impl Coordinator {
-    /// A new transaction, active from now on.
+    /// Allocates a transaction ID and registers the transaction as active.
     pub(super) fn activate(&self, number: u64, participants: Vec<ParticipantId>) -> TransactionId {
         let sequence = self.sequence.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let id = TransactionId { cluster: self.cluster, coordinator: self.me, sequence };
@@ -38,7 +39,7 @@ impl Coordinator {
         id
     }
 
-    /// Notes that a participant is told what was decided.
+    /// Records that the decision is being sent to a participant.
     pub(super) fn decided(&self, id: TransactionId, participant: ParticipantId, commit: bool) {
         if let Some(running) = self.active.lock().get_mut(&id) {
             running.state = if commit { TransactionState::Committed } else { TransactionState::RollingBack };
@@ -46,26 +47,26 @@ impl Coordinator {
         }
     }
 
-    /// Notes that a participant has applied it.
+    /// Records that a participant has applied the decision.
     pub(super) fn applied(&self, id: TransactionId, participant: ParticipantId) {
         if let Some(running) = self.active.lock().get_mut(&id) {
             running.pending.remove(&participant);
         }
     }
 
-    /// Notes when it commits, as the cluster counts time.
+    /// Records the cluster-wide commit timestamp.
     pub(super) fn stamped(&self, id: TransactionId, timestamp: Option<Timestamp>) {
         if let Some(running) = self.active.lock().get_mut(&id) {
             running.timestamp = timestamp;
         }
     }
 
-    /// Participants that were told what was decided, and have not said that they have applied it.
+    /// Returns the participants that were sent the decision and have not acknowledged it.
     pub(super) fn pending(&self, id: TransactionId) -> Vec<ParticipantId> {
         self.active.lock().get(&id).map(|running| running.pending.iter().copied().collect()).unwrap_or_default()
     }
 
-    /// Notes how an active transaction has ended.
+    /// Adds the outcome of an active transaction to the history.
     pub(super) fn note_end(&self, id: TransactionId, committed: bool, reason: Option<String>) {
         let (participants, began, timestamp) = match self.active.lock().get(&id) {
             Some(running) => (running.participants.clone(), Some(running.began), running.timestamp),
@@ -75,7 +76,7 @@ impl Coordinator {
         self.forgotten.note(Entry { transaction: id, committed, participants, began, ended, reason, timestamp });
     }
 
-    /// Notes that a transaction of an earlier run has been committed everywhere.
+    /// Adds a transaction of an earlier incarnation to the history, once recovery has committed it everywhere.
     pub(super) fn note_recovered(&self, decision: &Decision) {
         self.forgotten.note(Entry {
             transaction: decision.transaction,
@@ -88,7 +89,7 @@ impl Coordinator {
         });
     }
 
-    /// Notes that a branch that nobody has decided on was rolled back, or was ended by hand.
+    /// Adds to the history branches that were rolled back for lack of a decision, or were resolved manually.
     pub(super) fn note_branches(&self, transaction: TransactionId, at: Vec<ParticipantId>, commit: bool, why: &str) {
         self.forgotten.note(Entry {
             transaction,
@@ -101,7 +102,7 @@ impl Coordinator {
         });
     }
 
-    /// What a participant is called in messages and views.
+    /// Returns a participant's name for messages and views.
     pub(crate) fn name_of(&self, participant: ParticipantId) -> String {
         if self.is_home(participant) {
             let is_site = self.sites.of_participant(participant).is_some();
@@ -114,7 +115,7 @@ impl Coordinator {
         participants.into_iter().map(|p| self.name_of(*p)).collect()
     }
 
-    /// Transactions that are being committed over several participants, of this run and of earlier ones.
+    /// Returns the distributed commits in progress, including those of earlier incarnations.
     pub(crate) fn running(&self) -> Vec<TransactionInfo> {
         let running = |(id, running): (&TransactionId, &Running)| TransactionInfo {
             id: Some(running.number),
@@ -141,7 +142,7 @@ impl Coordinator {
         all
     }
 
-    /// How the last transactions over several participants have ended, the newest first.
+    /// Returns the outcomes of recent distributed transactions, newest first.
     pub(crate) fn ended(&self) -> Vec<EndedTransaction> {
         let shown = |entry: Entry| EndedTransaction {
             name: entry.transaction.to_string(),
@@ -155,20 +156,20 @@ impl Coordinator {
         self.forgotten.ended().into_iter().map(shown).collect()
     }
 
-    /// When they have committed, by their names.
+    /// Returns the names and commit timestamps of recent distributed transactions.
     pub(crate) fn stamps(&self) -> Vec<(String, Timestamp)> {
         let stamp = |entry: Entry| Some((entry.transaction.to_string(), entry.timestamp?));
         self.forgotten.ended().into_iter().filter_map(stamp).collect()
     }
 
-    /// The sites at which branches are prepared, one for each participant.
+    /// Returns one site for each participant that prepares branches.
     fn preparing_sites(&self) -> Vec<Arc<dyn Site>> {
         let removed = self.sites.removed();
         let participants = self.sites.participants().into_iter().filter(|p| !self.is_home(*p) && !removed.contains(p));
         participants.filter_map(|p| self.site(p)).collect()
     }
 
-    /// What is prepared at the sites now.
+    /// Lists the branches that are currently prepared at the sites.
     pub(crate) async fn in_doubt(&self) -> Vec<InDoubt> {
         let asked =
             self.preparing_sites().into_iter().map(|site| async move { (site.participant(), site.prepared().await) });
@@ -221,37 +222,37 @@ impl Coordinator {
         }
     }
 
-    /// What is to become of a branch, if it is one of this cluster's.
+    /// Returns how a branch must be resolved, or `None` if it belongs to another cluster.
     fn verdict(&self, gid: Gid) -> Option<Verdict> {
         if gid.transaction.cluster != self.cluster {
             return None;
         }
         let is_active = self.active.lock().contains_key(&gid.transaction);
         let verdict = self.recovery.lock().verdict(&gid, |_| is_active);
-        // In an outdated log, a missing decision does not mean that the transaction was aborted.
+        // If the log is outdated, a missing decision does not imply an abort.
         let is_unknown = verdict == Verdict::Abort && self.sites.ownership.is_unresolved(gid.participant);
         Some(if is_unknown { Verdict::Leave } else { verdict })
     }
 
-    /// Ends the branches of a transaction by hand.
+    /// Manually commits or rolls back the prepared branches of a transaction.
     ///
     /// # Errors
-    /// Those of [`atoll_ports::cluster::Cluster::resolve`].
+    /// See [`atoll_ports::cluster::Cluster::resolve`].
     pub(crate) async fn resolve(self: &Arc<Self>, name: &str, commit: bool) -> Result<u64> {
         let branch = || name.parse::<Gid>().map(|gid| gid.transaction);
         let id: TransactionId = name.parse().or_else(|_| branch()).map_err(|_| {
-            Error::new(ErrorKind::InvalidParameterValue, format!("{name:?} is no name of a transaction"))
+            Error::new(ErrorKind::InvalidParameterValue, format!("invalid transaction name {name:?}"))
                 .hint("SELECT transaction_name FROM atoll.in_doubt")
         })?;
         let runs_elsewhere =
             self.term.as_ref().is_some_and(|term| term.includes(id.coordinator) && id.coordinator != self.me);
         if runs_elsewhere || self.active.lock().contains_key(&id) {
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("transaction {id} is being committed"))
-                .hint("Its coordinator is running, and finishes it."));
+                .hint("Its coordinator is still running and will complete it."));
         }
         let mut found: Vec<(Arc<dyn Site>, Gid, PreparedBranch)> = vec![];
         for site in self.preparing_sites() {
-            // A branch of another cluster may bear another site's number.
+            // Search every site, because the name of another cluster's branch may contain a different site's ID.
             for branch in site.prepared().await? {
                 if let Ok(gid) = branch.name.as_str().parse::<Gid>()
                     && gid.transaction == id
@@ -263,7 +264,7 @@ impl Coordinator {
         if found.is_empty() {
             return Err(Error::new(
                 ErrorKind::UndefinedObject,
-                format!("nothing of transaction {id} is prepared at a site"),
+                format!("transaction {id} is not prepared at any site"),
             ));
         }
         for (_, gid, _) in &found {
@@ -280,12 +281,12 @@ impl Coordinator {
         };
         let outcome: Result<()> = outcome.await;
         let at = found.iter().take(ended).map(|(site, ..)| site.participant()).collect();
-        tracing::warn!(transaction = %id, commit, ended, "a transaction was resolved by hand");
+        tracing::warn!(transaction = %id, commit, ended, "a transaction was resolved manually");
         self.note_branches(id, at, commit, "resolved by hand");
         outcome.map(|()| ended as u64)
     }
 
-    /// Refuses what contradicts a decision.
+    /// Returns an error if the requested resolution contradicts the commit decision.
     fn may_resolve(&self, gid: Gid, commit: bool) -> Result<()> {
         let decided = match self.verdict(gid) {
             Some(Verdict::Commit) => true,
@@ -293,7 +294,7 @@ impl Coordinator {
             Some(Verdict::Ask) => {
                 return Err(Error::new(
                     ErrorKind::NotInPrerequisiteState,
-                    format!("the decision on transaction {} is recorded at one of its sites", gid.transaction),
+                    format!("the commit decision for transaction {} is recorded at one of its sites", gid.transaction),
                 ));
             }
             Some(Verdict::Leave) | None => return Ok(()),
@@ -301,8 +302,8 @@ impl Coordinator {
         if decided == commit {
             return Ok(());
         }
-        let outcome = if decided { "was committed" } else { "never was decided to commit, and is rolled back" };
+        let outcome = if decided { "was committed" } else { "has no commit decision and must be rolled back" };
         Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("transaction {} {outcome}", gid.transaction))
-            .hint("Its branches are finished so by themselves as soon as their sites can be reached."))
+            .hint("Its branches are resolved automatically as soon as their sites are reachable."))
     }
 }

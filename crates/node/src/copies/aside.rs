@@ -1,7 +1,7 @@
-//! Copies at sites that are down, and the way back.
+//! Marks replicas stale when their site is down, and starts their catch-up when it returns.
 //!
-//! Invariants: a copy is set aside by a durable change of the catalog, before any write leaves it out; it is never the last that serves; it
-//! comes back by being built, like a new one.
+//! Invariants: a replica is marked stale by a durable catalog change before any write skips it. The last serving
+//! replica is never marked stale. A stale replica returns to service through a backfill, like a new one.
 
 use crate::context::NodeContext;
 use crate::serving::maintenance_options;
@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a statement waits until copies at a site that is down are set aside.
+/// Maximum time that a statement waits for the replicas on a failed site to be marked stale.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// Sets aside what was found to be down, and brings back what is there again. `told`: sites of which the log says already that it does not work.
+/// Marks the replicas on failed sites stale, and starts catch-up on sites that have returned. `warned` holds the sites
+/// for which a failure to do so was already logged.
 pub(super) async fn once(node: &Arc<NodeContext>, told: &mut BTreeSet<SiteId>) {
     let down: Vec<SiteId> = node.serving.down.lock().iter().copied().collect();
     for site in down {
@@ -26,7 +27,7 @@ pub(super) async fn once(node: &Arc<NodeContext>, told: &mut BTreeSet<SiteId>) {
                 told.remove(&site);
             }
             Err(error) if told.insert(site) => {
-                tracing::warn!(%site, %error, "copies at a site that is down cannot be set aside yet; trying again")
+                tracing::warn!(%site, %error, "could not mark the replicas on a failed site as stale; retrying")
             }
             Err(_) => {}
         }
@@ -37,16 +38,16 @@ pub(super) async fn once(node: &Arc<NodeContext>, told: &mut BTreeSet<SiteId>) {
     let behind = fragments.filter(|f| !f.lost).flat_map(|f| f.behind.keys().copied());
     for site in behind.collect::<BTreeSet<_>>() {
         let Ok(open) = node.sites.get(site) else { continue };
-        // Whether it answers.
+        // Check whether the site responds.
         if open.site.in_doubt().await.is_err() {
             continue;
         }
         let Some(name) = definitions.sites.get(&site).map(|s| s.name.clone()) else { continue };
         match change(node, CatalogCommand::Rejoin { site: name.clone() }).await {
-            Ok(()) => tracing::info!(site = name, "a site is back; its copies catch up"),
-            // The coordinator that follows brings them back.
+            Ok(()) => tracing::info!(site = name, "site is available again; its replicas are catching up"),
+            // The next coordinator starts the catch-up.
             Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {}
-            Err(error) => tracing::warn!(site = name, %error, "copies could not be brought back; trying again"),
+            Err(error) => tracing::warn!(site = name, %error, "could not start replica catch-up; retrying"),
         }
     }
 }
@@ -57,21 +58,21 @@ async fn set(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
     if !definitions.can_set_behind(site, false) {
         return Ok(());
     }
-    // It may have been a short interruption.
+    // The outage may already be over.
     let Ok(open) = node.sites.get(site) else { return Ok(()) };
     if open.site.in_doubt().await.is_ok() {
         return Ok(());
     }
     change(node, CatalogCommand::SetBehind { site: name.clone(), lost: false }).await?;
     if has_left(node, definitions.sites.get(&site).and_then(|site| site.node())) {
-        tracing::info!(site = name, "a site's node has left; its copies are set aside");
+        tracing::info!(site = name, "a site's node has left; its replicas were marked stale");
     } else {
-        tracing::warn!(site = name, "a site is down; its copies are set aside");
+        tracing::warn!(site = name, "a site is down; its replicas were marked stale");
     }
     Ok(())
 }
 
-/// Whether a node was stopped in order.
+/// Returns true if the node was shut down cleanly.
 fn has_left(node: &Arc<NodeContext>, which: Option<NodeId>) -> bool {
     node.sites.nodes().iter().any(|info| Some(info.node) == which && info.state == NodeInfo::LEFT)
 }
@@ -83,7 +84,7 @@ pub(super) async fn change(node: &Arc<NodeContext>, command: CatalogCommand) -> 
     txn.commit().await.map(|_| ())
 }
 
-/// Waits until the copies at a site are set aside, or the site is back.
+/// Waits until the replicas on `site` are marked stale or the site is available again.
 pub(crate) async fn set_aside(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
     node.serving.queue_down_site(site);
     let done = async {
@@ -101,9 +102,9 @@ pub(crate) async fn set_aside(node: &Arc<NodeContext>, site: SiteId) -> Result<(
         let name = node.catalog.current.load().site_name(site);
         Error::new(
             ErrorKind::SiteUnavailable,
-            format!("site \"{name}\" is down, and its copies could not be set aside"),
+            format!("site \"{name}\" is down, and its replicas could not be marked stale"),
         )
-        .detail("Transactions that are open hold locks on their tables.")
-        .hint("Run the transaction again.")
+        .detail("Open transactions hold locks on the affected tables.")
+        .hint("Retry the transaction.")
     })
 }

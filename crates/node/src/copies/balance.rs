@@ -1,11 +1,12 @@
-//! REBALANCE, DRAIN NODE and REMOVE NODE: which fragments go from one node to another, one move after the other.
+//! REBALANCE, DRAIN NODE and REMOVE NODE: chooses fragments to move between nodes, one at a time.
 //!
-//! Fragments of hashed tables have no place of their own, so they are what nodes are levelled with; others leave where they were put only with their node. Those
-//! that lie together move together. First each table is spread evenly, so that all nodes do their part of its work, then all bytes are. After each move it is
-//! looked anew: rows come and go meanwhile.
+//! Only fragments of hash-fragmented tables are moved for balance, because they have no explicit placement. Other
+//! fragments move only when their node is drained. Co-located fragments move together. The first goal is to spread each
+//! table evenly, so that all nodes share its load. The second is to balance total bytes. The plan is recomputed after
+//! every move, because the data changes in the meantime.
 //!
-//! Invariant: a step spreads a table better, or the bytes where that leaves all tables as well spread as they are, or makes a node emptier; so there is a last
-//! one.
+//! Invariant: each step improves the spread of a table, improves the byte balance without worsening any table's spread,
+//! or removes a replica from the drained node. The process therefore terminates.
 
 use super::{PERIOD, ReplicaManager, aside, cancel_move, evacuate, move_fragment};
 use crate::context::NodeContext;
@@ -20,27 +21,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a fragment counts beside its bytes, so that empty ones are spread as well.
+/// Bytes added to the size of each fragment, so that empty fragments are spread as well.
 const FRAGMENT: u64 = 64 << 10;
 
-/// Nodes whose bytes differ by less than this part of the mean are level.
+/// Two nodes are balanced if their sizes differ by less than the mean divided by this value.
 const LEVEL: u64 = 10;
 
-/// A rebalance that is waited for from another node.
+/// Timeout for a rebalance that is forwarded to the coordinator.
 const LONG: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Fragments that move together, at the nodes where they have copies.
+/// A set of co-located fragments that move together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Unit {
     table: String,
     fragment: String,
-    /// Copies, by node, and whether they may be moved for levelling.
+    /// The site of the replica on each node.
     at: BTreeMap<NodeId, SiteId>,
     is_free: bool,
     bytes: u64,
 }
 
-/// One move.
+/// A single move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Step {
     unit: usize,
@@ -48,7 +49,7 @@ struct Step {
     to: NodeId,
 }
 
-/// Does what an order says, or has the node do it that leads.
+/// Runs a rebalance, or forwards it to the coordinator.
 pub(crate) async fn rebalance(manager: &Arc<ReplicaManager>, order: RebalanceOrder) -> Result<()> {
     if let Some(term) = manager.node.role.follows() {
         let RebalanceOrder { leaving, remove, wait } = order;
@@ -74,39 +75,40 @@ pub(crate) async fn rebalance(manager: &Arc<ReplicaManager>, order: RebalanceOrd
     }
     tokio::spawn(async move {
         if let Err(error) = run(&manager, order, lost).await {
-            tracing::warn!(?order, %error, "fragments could not all be moved between nodes");
+            tracing::warn!(?order, %error, "could not move all fragments between nodes");
         }
     });
     Ok(())
 }
 
-/// Why nothing can be said to other nodes.
+/// Returns the error for a cluster operation on a standalone server.
 pub(crate) fn alone() -> Error {
-    Error::new(ErrorKind::NotInPrerequisiteState, "this process is a database by itself")
-        .hint("A node of a cluster is started with --node-id; others join it with --join.")
+    Error::new(ErrorKind::NotInPrerequisiteState, "this server is not part of a cluster")
+        .hint("Start the first node of a cluster with --node-id, and further nodes with --join.")
 }
 
-/// Whether a node that is to be emptied is gone already, which it may be if it is to be removed.
+/// Returns true if the node to be drained is down or has left, which is allowed only if `remove` is true.
 fn is_lost(known: &[NodeInfo], leaving: NodeId, remove: bool) -> Result<bool> {
     let Some(info) = known.iter().find(|info| info.node == leaving) else {
         return Err(Error::new(ErrorKind::UndefinedObject, format!("node {leaving} does not exist"))
-            .hint("SELECT node FROM atoll.nodes shows those that there are."));
+            .hint("Use SELECT node FROM atoll.nodes to list the nodes."));
     };
     let error = || Error::new(ErrorKind::NotInPrerequisiteState, format!("node {leaving} is {}", info.state));
     match info.state {
         NodeInfo::ALIVE => Ok(false),
         NodeInfo::DOWN | NodeInfo::LEFT if remove => Ok(true),
-        NodeInfo::DOWN | NodeInfo::LEFT => {
-            Err(error().hint("Start it again, or have it removed for good: REMOVE NODE builds its copies elsewhere."))
-        }
-        _ => Err(error().hint("Try again when it is known whether it is alive: SELECT node, state FROM atoll.nodes.")),
+        NodeInfo::DOWN | NodeInfo::LEFT => Err(error().hint(
+            "Start the node again, or use REMOVE NODE to remove it permanently and rebuild its replicas elsewhere.",
+        )),
+        _ => Err(error()
+            .hint("Retry when the node is either alive or down. SELECT node, state FROM atoll.nodes shows its state.")),
     }
 }
 
-/// Has nobody wait for the copies of a node that will not come back.
+/// Marks the replicas of a permanently lost node as stale, so that nothing waits for them.
 ///
 /// # Errors
-/// `NotInPrerequisiteState`: some are the only ones.
+/// `NotInPrerequisiteState` if the node has the only replica of a fragment.
 async fn give_up(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
     let catalog = node.catalog.latest();
     let lost: Vec<&Arc<Site>> = sites_at(&catalog, leaving).collect();
@@ -116,7 +118,7 @@ async fn give_up(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
     if !tables.is_empty() {
         return Err(Error::new(
             ErrorKind::NotInPrerequisiteState,
-            format!("node {leaving} is down, and has the only copy of rows of {}", tables.join(", ")),
+            format!("node {leaving} is down and has the only replica of fragments of {}", tables.join(", ")),
         )
         .hint("Start the node again. If its disk is lost, start it with an empty data directory and run ACCEPT DATA LOSS, or drop the tables."));
     }
@@ -126,7 +128,7 @@ async fn give_up(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
     Ok(())
 }
 
-/// Moves one fragment after the other. `lost`: the node that is emptied is down, and its copies are set aside.
+/// Moves fragments one at a time. `lost` is the drained node if it is down and its replicas are marked stale.
 async fn run(manager: &ReplicaManager, order: RebalanceOrder, lost: Option<NodeId>) -> Result<()> {
     loop {
         let nodes: BTreeSet<NodeId> = manager
@@ -160,7 +162,7 @@ async fn run(manager: &ReplicaManager, order: RebalanceOrder, lost: Option<NodeI
         tokio::select! {
             biased;
             moved = move_fragment(manager, order) => moved?,
-            // The node may hold writes that no other has, so giving it up takes another statement.
+            // The node may hold writes that no other node has, so abandoning it requires another statement.
             down = wait_until_down(&manager.node, from), if needs_source => {
                 if let Err(error) = cancel_move(&manager.node, &unit.table, &unit.fragment).await {
                     tracing::warn!(fragment = unit.fragment, %error, "could not cancel a move from a lost node");
@@ -178,7 +180,7 @@ async fn run(manager: &ReplicaManager, order: RebalanceOrder, lost: Option<NodeI
     }
 }
 
-/// Waits until a node that is being emptied is down, and returns the error that reports it.
+/// Waits until the node being drained is down, and returns the error to report.
 async fn wait_until_down(node: &Arc<NodeContext>, leaving: NodeId) -> Error {
     loop {
         let known = node.sites.nodes();
@@ -189,7 +191,7 @@ async fn wait_until_down(node: &Arc<NodeContext>, leaving: NodeId) -> Error {
     }
 }
 
-/// Drops the sites of a node that has nothing left, and takes it out of the cluster.
+/// Drops the sites of a drained node and removes it from the cluster.
 async fn remove(manager: &ReplicaManager, leaving: NodeId) -> Result<()> {
     let catalog = manager.node.catalog.latest();
     let txn = Txn::begin(&manager.node, maintenance_options());
@@ -206,15 +208,15 @@ async fn remove(manager: &ReplicaManager, leaving: NodeId) -> Result<()> {
 
 fn no_site(node: NodeId) -> Error {
     Error::new(ErrorKind::NotInPrerequisiteState, format!("node {node} has no embedded site yet"))
-        .hint("It gets one within seconds after it has joined.")
+        .hint("A node's embedded site is created within seconds after the node joins.")
 }
 
-/// Embedded sites of a node, the oldest first.
+/// Returns a node's embedded sites, oldest first.
 fn sites_at(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = &Arc<Site>> {
     catalog.sites.values().filter(move |site| site.engine == SiteEngine::Embedded && site.node() == Some(node))
 }
 
-/// What can be moved; of a `lost` node also copies that are set aside.
+/// Returns the units that can be moved, including stale replicas on the `lost` node.
 fn units(node: &Arc<NodeContext>, catalog: &Catalog, lost: Option<NodeId>) -> Vec<Unit> {
     let is_root = |table: &&Arc<Table>| !matches!(table.fragmentation, Fragmentation::Derived { .. });
     let node_of = |site: &SiteId| Some((catalog.sites.get(site)?.node()?, *site));
@@ -224,7 +226,7 @@ fn units(node: &Arc<NodeContext>, catalog: &Catalog, lost: Option<NodeId>) -> Ve
         let group: Vec<&Arc<Table>> =
             catalog.co_located(table.id).iter().filter_map(|id| catalog.tables.get(id)).collect();
         for (at, fragment) in table.fragments.iter().enumerate() {
-            // What is being moved already goes its way.
+            // Skip fragments that are already being moved or have other stale replicas.
             if !fragment.joining.is_empty() || !fragment.behind.keys().all(is_lost) {
                 continue;
             }
@@ -243,7 +245,7 @@ fn units(node: &Arc<NodeContext>, catalog: &Catalog, lost: Option<NodeId>) -> Ve
     units
 }
 
-/// Bytes at each node.
+/// Returns the number of bytes on each node.
 fn loads(units: &[Unit], nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, u64> {
     let mut loads: BTreeMap<NodeId, u64> = nodes.iter().map(|node| (*node, 0)).collect();
     for unit in units {
@@ -254,7 +256,7 @@ fn loads(units: &[Unit], nodes: &BTreeSet<NodeId>) -> BTreeMap<NodeId, u64> {
     loads
 }
 
-/// How many fragments of each table are at each node.
+/// Returns the number of fragments of each table on each node.
 fn shares(units: &[Unit]) -> BTreeMap<(&str, NodeId), u64> {
     let mut shares = BTreeMap::new();
     for unit in units {
@@ -265,11 +267,11 @@ fn shares(units: &[Unit]) -> BTreeMap<(&str, NodeId), u64> {
     shares
 }
 
-/// The move that spreads a table best over the nodes, or else the bytes of all tables.
+/// Returns the move that most improves the spread of a table or, failing that, the balance of total bytes.
 fn level(units: &[Unit], nodes: &BTreeSet<NodeId>) -> Option<Step> {
     let (loads, shares) = (loads(units, nodes), shares(units));
     let mean = nodes.iter().map(|node| loads[node]).sum::<u64>() / nodes.len().max(1) as u64;
-    // By how much the table, and then all, are nearer to level afterwards; `None`: not worth it.
+    // The improvement in table spread and then in byte balance, or `None` if the move is not worthwhile.
     let worth = |unit: &Unit, from: NodeId, to: NodeId| {
         let share = |node| shares.get(&(unit.table.as_str(), node)).copied().unwrap_or(0);
         let nearer = share(from).checked_sub(share(to) + 1)?;
@@ -290,10 +292,11 @@ fn level(units: &[Unit], nodes: &BTreeSet<NodeId>) -> Option<Step> {
     best.map(|(_, step)| step)
 }
 
-/// The next move away from a node: to the emptiest that has no copy yet.
+/// Returns the next move off the node `leaving`. The target is the least loaded node that has no replica of the
+/// fragment.
 ///
 /// # Errors
-/// `NotInPrerequisiteState`: there is none.
+/// `NotInPrerequisiteState` if there is no such node.
 fn empty(units: &[Unit], nodes: &BTreeSet<NodeId>, leaving: NodeId) -> Result<Option<Step>> {
     let Some((at, unit)) = units.iter().enumerate().find(|(_, unit)| unit.at.contains_key(&leaving)) else {
         return Ok(None);
@@ -304,9 +307,9 @@ fn empty(units: &[Unit], nodes: &BTreeSet<NodeId>, leaving: NodeId) -> Result<Op
         Some(to) => Ok(Some(Step { unit: at, from: leaving, to })),
         None => Err(Error::new(
             ErrorKind::NotInPrerequisiteState,
-            format!("no other node can take the copy of fragment \"{}\" that node {leaving} has", unit.fragment),
+            format!("no other node can take the replica of fragment \"{}\" from node {leaving}", unit.fragment),
         )
-        .hint("All others that are up have one already: add a node first, or drop the copy with its table.")),
+        .hint("All other running nodes already have a replica. Add a node first, or drop the table.")),
     }
 }
 
@@ -323,21 +326,21 @@ mod tests {
         nodes.iter().copied().map(NodeId).collect()
     }
 
-    /// Carries out steps until there are none.
+    /// Applies steps until there are none left, and returns their number.
     fn settle(units: &mut [Unit], next: impl Fn(&[Unit]) -> Option<Step>) -> usize {
         for steps in 0..1000 {
             let Some(Step { unit, from, to }) = next(units) else { return steps };
-            assert!(units[unit].at.remove(&from).is_some(), "it is there");
-            assert!(units[unit].at.insert(to, SiteId(u32::from(to.0))).is_none(), "two copies at one node");
+            assert!(units[unit].at.remove(&from).is_some(), "the source node has a replica");
+            assert!(units[unit].at.insert(to, SiteId(u32::from(to.0))).is_none(), "two replicas on one node");
         }
-        panic!("it goes on for ever: {units:?}");
+        panic!("rebalancing does not terminate: {units:?}");
     }
 
     #[test]
     fn a_new_node_gets_its_part() {
         let mut units: Vec<Unit> = (0..12).map(|n| unit(1000, &[1 + n % 3])).collect();
         let all = nodes(&[1, 2, 3, 4]);
-        assert_eq!(settle(&mut units, |units| level(units, &all)), 3, "and no more than that moves");
+        assert_eq!(settle(&mut units, |units| level(units, &all)), 3, "no unnecessary moves");
         assert!(loads(&units, &all).values().all(|load| *load == 3000));
     }
 
@@ -345,17 +348,17 @@ mod tests {
     fn each_table_is_spread_and_then_bytes_are() {
         let of = |table: &str, bytes, at| Unit { table: table.into(), ..unit(bytes, &[at]) };
         let all = nodes(&[1, 2, 3, 4]);
-        // Fewer fragments than nodes: wherever the large ones are, one node has none.
+        // With fewer fragments than nodes, one node always has no large fragment.
         let mut units: Vec<Unit> = (1..=3).map(|n| of("large", 1_000_000, n)).collect();
         assert_eq!(level(&units, &all), None);
-        // Small ones do not all go there, though that would spread the bytes.
+        // Small fragments do not all move to that node, although that would balance the bytes.
         units.extend((0..8).map(|n| of("small", 10, 1 + n % 4)));
         assert_eq!(level(&units, &all), None);
         units.extend((0..4).map(|n| of("other", 10, 1 + n % 2)));
         assert_eq!(settle(&mut units, |units| level(units, &all)), 2);
         let shares = shares(&units);
         assert!(all.iter().all(|node| shares[&("other", *node)] == 1), "{shares:?}");
-        // Many of which each node has as many as it can: the bytes decide who has one more.
+        // When every table is spread as evenly as possible, total bytes decide the placement.
         let mut units: Vec<Unit> = (0..60).map(|n| of(&format!("t{}", n / 3), 1000, 1 + n % 3)).collect();
         settle(&mut units, |units| level(units, &all));
         let loads = loads(&units, &all);
@@ -378,7 +381,7 @@ mod tests {
         let all = nodes(&[1, 2, 3]);
         assert_eq!(level(&units, &all), None);
         settle(&mut units, |units| empty(units, &all, NodeId(1)).ok().flatten());
-        assert!(units[0].at.contains_key(&NodeId(3)), "to the emptiest");
+        assert!(units[0].at.contains_key(&NodeId(3)), "moves to the least loaded node");
         let everywhere = [unit(1, &[1, 2, 3])];
         let refused = empty(&everywhere, &all, NodeId(1)).map_err(|error| error.kind());
         assert_eq!(refused, Err(ErrorKind::NotInPrerequisiteState));

@@ -1,7 +1,7 @@
-//! The task that builds copies of one fragment, and of those that correspond to it in co-located tables, at one site: all are copied, all
-//! are verified, and then they serve, all at once.
+//! The task that backfills the replicas of one fragment and its co-located fragments on one site. It copies all of
+//! them, verifies all of them, and then promotes them atomically.
 //!
-//! Invariant: what fails in a way that may pass is tried again, after a pause; anything else ends the task, and is told.
+//! Invariant: transient errors are retried with backoff. Any other error stops the backfill and is reported.
 
 use super::chunk::{self, Outcome, Target};
 use super::course::{self, Course, Pace, Pass};
@@ -21,23 +21,23 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Pauses after failures.
+/// Backoff after transient errors.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), most: Duration::from_secs(10) };
 
-/// After a copy that is to catch up was found to differ: before it is gone through once more.
+/// Delay before repeating a catch-up whose verification found a difference.
 const AGAIN: Duration = Duration::from_secs(30);
 
-/// Before a copy that fills itself is looked at again.
+/// Poll interval for a leaderless replica, which copies its own data.
 const FILLING: Duration = Duration::from_millis(50);
 
-/// Copies to be built: of the fragments that correspond to each other, the one of the table from which the others are derived.
+/// Returns the pending backfills. Co-located fragments are represented by the fragment of their root table.
 pub(super) fn wanted(definitions: &Definitions) -> Vec<(Copy, Building)> {
     let roots = definitions.tables.values().filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. }));
     let copies = roots.flat_map(|t| &t.fragments).flat_map(|f| f.joining.iter().map(|(s, b)| ((f.id, *s), *b)));
     copies.collect()
 }
 
-/// The copies that are built together with one, with their tables and names.
+/// One of the co-located replicas that are backfilled together.
 struct Member {
     target: Target,
     building: Building,
@@ -57,7 +57,7 @@ fn members(definitions: &Definitions, (fragment, site): Copy) -> Vec<Member> {
     group.iter().filter_map(|id| definitions.tables.get(id)).filter_map(member).collect()
 }
 
-/// Builds until the copies serve, are given up, or cannot be built.
+/// Runs a backfill until its replicas serve or it is cancelled. After a permanent error, only waits for cancellation.
 pub(super) async fn run(manager: Weak<ReplicaManager>, copy: Copy) {
     let (mut failures, mut pace) = (0, Pace::default());
     loop {
@@ -71,18 +71,19 @@ pub(super) async fn run(manager: Weak<ReplicaManager>, copy: Copy) {
                 Ok(Step::Later(pause)) => pause,
                 Ok(Step::End) => return end(&manager, copy),
                 Err(error) if passes(&error) => {
-                    tracing::info!(fragment = %copy.0, site = %copy.1, %error, "building a copy is held up");
+                    tracing::info!(fragment = %copy.0, site = %copy.1, %error, "replica backfill is delayed");
                     note(&manager, copy, error, false);
                     pace.slower();
                     failures += 1;
                     BACKOFF.after(failures)
                 }
                 Err(error) => {
-                    tracing::error!(fragment = %copy.0, site = %copy.1, %error, "a copy cannot be built");
+                    tracing::error!(fragment = %copy.0, site = %copy.1, %error, "could not backfill replica");
                     note(&manager, copy, error, true);
-                    // Whoever waits for the move is told; this task comes to its own pause afterwards.
+                    // Notify the sessions that wait for the move. This task starts its own wait afterwards, so it does
+                    // not wake itself.
                     manager.node.serving.settled.notify_waiters();
-                    // Nothing more until it is given up.
+                    // There is nothing more to do until the move is cancelled.
                     AGAIN
                 }
             };
@@ -94,7 +95,7 @@ pub(super) async fn run(manager: Weak<ReplicaManager>, copy: Copy) {
     }
 }
 
-/// Whether what went wrong may be over soon.
+/// Returns true if the error is transient.
 pub(crate) fn passes(error: &Error) -> bool {
     matches!(
         error.kind(),
@@ -132,7 +133,7 @@ async fn step(manager: &ReplicaManager, copy: Copy, pace: &mut Pace) -> Result<S
             }
             let began = Instant::now();
             if let Some(replicator) = manager.node.replicator.as_ref().filter(|_| member.table.leaderless().is_some()) {
-                // It fills itself from another copy; the switch has it catch up.
+                // A leaderless replica copies its data from another replica, and catches up during promotion.
                 if replicator.standing_of(copy).await.is_err() {
                     return Ok(Step::Later(FILLING));
                 }
@@ -159,7 +160,7 @@ async fn step(manager: &ReplicaManager, copy: Copy, pace: &mut Pace) -> Result<S
                 }
                 Outcome::Gone => Ok(Step::On),
                 Outcome::Differs(error) if member.building.stale => {
-                    tracing::error!(%error, "a copy that was to have caught up has not; it is gone through once more");
+                    tracing::error!(%error, "replica still differs after catch-up; repeating the catch-up");
                     keep(manager, member.target, Course { began: course.began, ..fresh(member) }).await?;
                     note(manager, copy, error, false);
                     Ok(Step::Later(AGAIN))
@@ -172,14 +173,14 @@ async fn step(manager: &ReplicaManager, copy: Copy, pace: &mut Pace) -> Result<S
     Ok(Step::On)
 }
 
-/// Replaces a replica's missing or outdated table and starts its catch-up over. Returns `error` if the table is not
-/// the cause.
+/// Replaces a replica's missing or outdated table and restarts its catch-up. Returns `error` if the table is not the
+/// cause.
 async fn restart_with_new_table(manager: &ReplicaManager, member: &Member, error: Error) -> Result<Step> {
     let Target { fragment, site, .. } = member.target;
     if !recreate::needs_new_table(&manager.node, member.target).await? {
         return Err(error);
     }
-    // The checkpoint goes first, and durably: it must never claim rows that the table lacks.
+    // Durably delete the checkpoint first, because it must never cover rows that the table lacks.
     let branch = manager.node.home.branch().await?;
     persist::remove(&*branch, &persist::course(site, fragment))?;
     persist::require_durable(&*branch)?;
@@ -189,7 +190,7 @@ async fn restart_with_new_table(manager: &ReplicaManager, member: &Member, error
     Ok(Step::On)
 }
 
-/// Has the copies serve.
+/// Promotes the backfilled replicas, so that they serve.
 async fn switch(node: &Arc<NodeContext>, members: &[Member]) -> Result<()> {
     let Some(Member { table, at, target, .. }) = members.first() else { return Ok(()) };
     let txn = Txn::begin(node, BranchOptions { lock_timeout: Duration::from_secs(5), ..maintenance_options() });
@@ -205,7 +206,7 @@ async fn switch(node: &Arc<NodeContext>, members: &[Member]) -> Result<()> {
         site: site.clone(),
     })
     .await?;
-    // Under the locks that the command has taken: nothing was set aside, and begun again, in between.
+    // Check again under the command's locks that the backfill was not restarted in the meantime.
     if !are_building(&node.catalog.current.load(), members) {
         return Ok(());
     }
@@ -214,11 +215,11 @@ async fn switch(node: &Arc<NodeContext>, members: &[Member]) -> Result<()> {
         txn.commit().await?;
     }
     let moved = members.iter().any(|m| m.building.replaces.is_some());
-    tracing::info!(fragment, site, moved, "a new copy serves");
+    tracing::info!(fragment, site, moved, "new replica is now serving");
     Ok(())
 }
 
-/// Whether the copies are still those that were begun.
+/// Returns true if the catalog still lists the same backfill attempt for every member.
 fn are_building(catalog: &Catalog, members: &[Member]) -> bool {
     members.iter().all(|m| {
         let table = catalog.tables.get(&m.target.table);
@@ -227,7 +228,7 @@ fn are_building(catalog: &Catalog, members: &[Member]) -> bool {
     })
 }
 
-/// Takes a copy's task out of the books.
+/// Unregisters a backfill task and records its outcome.
 fn end(manager: &ReplicaManager, copy: Copy) {
     let definitions = manager.node.catalog.current.load_full();
     let fragment = definitions.fragment_by_id(copy.0);
@@ -261,7 +262,7 @@ fn end(manager: &ReplicaManager, copy: Copy) {
     manager.tasks.lock().remove(&copy);
     manager.node.serving.settled.notify_waiters();
     let node = manager.node.clone();
-    // What is left of it would not be taken for a later attempt's, but need not be kept.
+    // Delete the checkpoints. A later attempt would ignore them, so this is only cleanup.
     tokio::spawn(async move {
         let forgotten = async {
             let branch = node.home.branch().await?;
@@ -271,12 +272,12 @@ fn end(manager: &ReplicaManager, copy: Copy) {
             branch.commit().await
         };
         if let Err(error) = forgotten.await {
-            tracing::debug!(%error, "how far a copy was could not be forgotten");
+            tracing::debug!(%error, "could not delete backfill checkpoint");
         }
     });
 }
 
-/// Removes what a crash has left of copies that are not being built any more.
+/// Removes checkpoints of finished backfills that a crash left behind.
 pub(super) async fn forget_ended(node: &Arc<NodeContext>) -> Result<()> {
     let definitions = node.catalog.current.load_full();
     let fragments = definitions.tables.values().flat_map(|t| &t.fragments);
@@ -299,7 +300,7 @@ fn fresh(member: &Member) -> Course {
     Course::new(member.building.since, wall_clock())
 }
 
-/// How far a copy is: as it is known, or was kept.
+/// Returns a replica's checkpoint from memory or from the store, or a new one.
 async fn course_of(manager: &ReplicaManager, member: &Member) -> Result<Course> {
     let copy = (member.target.fragment, member.target.site);
     let current = |course: &Course| course.since == member.building.since;
@@ -308,7 +309,7 @@ async fn course_of(manager: &ReplicaManager, member: &Member) -> Result<Course> 
     }
     let branch = manager.node.home.branch().await?;
     let key = persist::course(copy.1, copy.0);
-    let kept = persist::read::<Course>(&*branch, "progress of a copy", &key, course::FORMAT)?.filter(current);
+    let kept = persist::read::<Course>(&*branch, "backfill checkpoint", &key, course::FORMAT)?.filter(current);
     branch.rollback();
     let course = kept.unwrap_or_else(|| fresh(member));
     let standing = Standing { course: course.clone(), error: None, failed: false };
@@ -316,7 +317,8 @@ async fn course_of(manager: &ReplicaManager, member: &Member) -> Result<Course> 
     Ok(course)
 }
 
-/// Keeps how far a copy is. Need not be durable at once: it only may not be ahead of the rows.
+/// Stores a replica's checkpoint. The write can be asynchronous, because a checkpoint may lag behind the rows as long
+/// as it is never ahead.
 async fn keep(manager: &ReplicaManager, target: Target, course: Course) -> Result<()> {
     let copy = (target.fragment, target.site);
     let branch =

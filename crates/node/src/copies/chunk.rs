@@ -1,8 +1,9 @@
-//! One chunk: a transaction that makes a range of keys the same at two copies, or sees whether they are.
+//! One chunk of a backfill: a transaction that synchronizes or verifies a key range between two replicas.
 //!
-//! Order of locks: the table's, as a writer; rows at the first serving copy; rows at the copy that is being built. Writers take them in the
-//! same order, and before looking at the second copy both wait for commits between the two that are half done. Rows that others hold at the serving copy are not waited for while this transaction holds some itself: the chunk ends before
-//! them.
+//! Lock order: the table lock in write mode, then rows on the first serving replica, then rows on the target replica.
+//! Writers use the same order. Before reading the target replica, both wait for partially applied commits that span the
+//! two replicas. While this transaction holds row locks, it never waits for a locked row on the serving replica. The
+//! chunk ends before that row instead.
 
 use super::compare::{Chunk, compare};
 use super::course::{Course, Pace, Pass, Progress};
@@ -16,7 +17,7 @@ use atoll_ports::cluster::{TableLock, Transaction as _};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 use std::sync::Arc;
 
-/// Which copy of what is being built.
+/// The replica being backfilled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) table: RelationId,
@@ -24,19 +25,19 @@ pub(super) struct Target {
     pub(super) site: atoll_model::SiteId,
 }
 
-/// What became of a chunk.
+/// The result of processing a chunk.
 pub(super) enum Outcome {
-    /// It is committed.
+    /// The chunk was committed.
     Done(Progress),
-    /// Somebody has the next row.
+    /// Another transaction holds a lock on the next row.
     Held,
-    /// The copies were to be the same and are not.
+    /// Verification found a difference between the replicas.
     Differs(Error),
-    /// The copy is not being built any more.
+    /// The backfill is no longer in the catalog.
     Gone,
 }
 
-/// Goes one chunk further.
+/// Processes the next chunk.
 pub(super) async fn run(node: &Arc<NodeContext>, target: Target, course: &Course, pace: Pace) -> Result<Outcome> {
     let txn = Txn::begin(node, maintenance_options());
     let outcome = within(node, &txn, target, course, pace).await;
@@ -67,21 +68,22 @@ async fn within(
         return Ok(Outcome::Gone);
     }
     let (source, copy) = (route::first_replica(&table, at)?, route::replica(&table, at, target.site)?);
-    let (here, there) = (txn.branches().branch_at(source.site).await?, txn.branches().branch_at(target.site).await?);
+    let (here, target_branch) =
+        (txn.branches().branch_at(source.site).await?, txn.branches().branch_at(target.site).await?);
     let from = course.after.clone();
     let serving = run_of(&*here, &source, from.clone(), pace.rows()).await?;
-    let being_built = run_of(&*there, &copy, from, pace.rows()).await?;
+    let being_built = run_of(&*target_branch, &copy, from, pace.rows()).await?;
     let mut chunk = compare(&table, &serving, &being_built)?;
     if chunk.differing.is_empty() {
         return Ok(Outcome::Done(Progress { end: chunk.end, rows: chunk.rows, written: 0 }));
     }
-    // What one run shows and the other does not may be a commit that is half done.
+    // A difference between the runs may be caused by a partially applied commit.
     txn.backfill().close_commits(&copy).await?;
     let wanted = lock_serving(&*here, &source, &mut chunk, pace).await?;
     if wanted.is_empty() {
         return Ok(Outcome::Held);
     }
-    let found = txn.backfill().newest_there(&copy, &*there, &chunk.differing).await?;
+    let found = txn.backfill().newest_there(&copy, &*target_branch, &chunk.differing).await?;
     let keyed = chunk.differing.iter().zip(found.into_iter().zip(wanted));
     let changes: Vec<(&Key, RowChange)> =
         keyed.filter_map(|(key, (there, wanted))| Some((key, change(there, wanted)?))).collect();
@@ -95,12 +97,14 @@ async fn within(
     node.sites.ownership.verify(source.site).await?;
     let written = changes.len() as u64;
     let changes = changes.into_iter().map(|(_, change)| change).collect();
-    txn.backfill().apply_image(&copy, &*there, building.stale, changes).await?;
+    txn.backfill().apply_image(&copy, &*target_branch, building.stale, changes).await?;
     Ok(Outcome::Done(Progress { end: chunk.end, rows: chunk.rows, written }))
 }
 
-/// Locks the rows that differ at the serving copy: what they are now, or nothing if somebody else has the first of them. The chunk is cut
-/// before the first row that somebody else has.
+/// Locks the differing rows on the serving replica and returns their current values.
+///
+/// Truncates the chunk before the first row that another transaction has locked. The result is empty if that is the
+/// first row.
 async fn lock_serving(
     branch: &dyn Branch,
     source: &Replica,
@@ -112,13 +116,13 @@ async fn lock_serving(
     if let Some(held) = locked.iter().position(|row| !row.locked) {
         chunk.differing.truncate(held);
         chunk.end = chunk.differing.last().cloned();
-        // Rows beyond are counted when it is their turn.
+        // Later rows are counted with their own chunk.
         chunk.rows = chunk.rows.min(held as u64);
     }
     let mut rows = Vec::with_capacity(chunk.differing.len());
     for (locked, key) in locked.into_iter().zip(&chunk.differing) {
         rows.push(match locked.row {
-            // That there is none has to stay so.
+            // Lock the missing key, so that it cannot be inserted.
             None => branch.find_unique(source, None, key, LockMode::Exclusive).await?,
             row => row,
         });
@@ -126,8 +130,10 @@ async fn lock_serving(
     Ok(rows)
 }
 
-/// Makes sure that rows which are to be deleted are still not at the serving copy. Who brings very many rows has no locks on keys that were not
-/// there; with the row at the copy that is being built, nobody can bring it any more.
+/// Checks that the rows to be deleted are still absent from the serving replica.
+///
+/// A bulk load does not lock the keys that it inserts. Once this transaction has locked the row on the target replica,
+/// no other transaction can insert that key.
 async fn check_gone(
     txn: &Txn,
     branch: &dyn Branch,
@@ -144,20 +150,20 @@ async fn check_gone(
     if found.iter().all(|locked| locked.row.is_none()) {
         return Ok(());
     }
-    Err(Error::new(ErrorKind::SerializationFailure, format!("rows of \"{}\" have come meanwhile", source.table.name)))
+    Err(Error::new(
+        ErrorKind::SerializationFailure,
+        format!("rows were inserted into table \"{}\" concurrently", source.table.name),
+    ))
 }
 
 fn difference(table: &Table, at: usize, key: &[Value], change: &RowChange) -> Error {
     let what = match change {
-        RowChange::Insert(_) => "is missing at the new copy",
-        RowChange::Delete(_) => "is at the new copy only",
-        RowChange::Update { .. } => "is different at the new copy",
+        RowChange::Insert(_) => "is missing from the new replica",
+        RowChange::Delete(_) => "exists only in the new replica",
+        RowChange::Update { .. } => "is different in the new replica",
     };
-    Error::new(
-        ErrorKind::DataCorrupted,
-        format!("the copies of fragment \"{}\" are not the same", table.fragments[at].name),
-    )
-    .detail(format!("The row with the key {} {what}.", table.describe(&table.key, key)))
-    .hint("Somebody has written to the new copy without Atoll. CANCEL MOVE drops it.")
-    .table(&table.name)
+    Error::new(ErrorKind::DataCorrupted, format!("the replicas of fragment \"{}\" differ", table.fragments[at].name))
+        .detail(format!("The row with key {} {what}.", table.describe(&table.key, key)))
+        .hint("The new replica was modified outside Atoll. Use CANCEL MOVE to drop it.")
+        .table(&table.name)
 }

@@ -1,31 +1,34 @@
-//! What it takes to make one copy of a fragment what another is: no I/O, so that it can be tested by hand.
+//! Computes the changes that make one replica of a fragment equal to another. Performs no I/O, so that it is easy to
+//! test.
 //!
-//! A fragment is gone through in *chunks* of its key's order. Of both copies a run of rows is read, each as its site shows it at that moment;
-//! [`compare`] cuts the runs where both are known and tells the keys at which they differ. Whoever writes the rows then locks these keys at
-//! the copy that serves, and decides anew by what is there ([`change`]).
+//! A fragment is processed in *chunks* in key order. A run of rows is read from each replica, each at its site's
+//! current snapshot. [`compare`] truncates the runs to the range that both cover and returns the keys at which they
+//! differ. The caller locks those keys on the serving replica and recomputes each change from the current rows
+//! ([`row_change`]).
 //!
-//! Why keys that are equal need no lock: every transaction that writes a row since the copy was begun writes it at both copies, atomically.
-//! If one has, the row is the same at both for good; if none has, the row at the serving copy has not changed, and what was read of it is
-//! what it is.
+//! Keys with equal rows need no lock, because every transaction since the start of the backfill writes a row to both
+//! replicas atomically. If a transaction has written the row, it stays equal on both. Otherwise the row on the serving
+//! replica is unchanged, so the value that was read is current.
 //!
-//! Invariant: a chunk ends at a key up to which both runs are complete, so that "not in the run" means "not in the copy".
+//! Invariant: a chunk ends at a key up to which both runs are complete, so a key that is absent from a run is absent
+//! from its replica.
 
 use crate::rows::{Key, Run, compare_keys, same};
 use atoll_model::{Error, Result, Row, Table};
 use std::cmp::Ordering;
 
-/// What comparing two runs tells.
+/// The result of comparing two runs.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Chunk {
-    /// Keys at which the copies differ, in order.
+    /// Keys at which the replicas differ, in order.
     pub(crate) differing: Vec<Key>,
-    /// The last key that was compared; `None`: everything was.
+    /// The last key compared, or `None` if the comparison reached the end of the fragment.
     pub(crate) end: Option<Key>,
-    /// Rows of the serving copy that were compared.
+    /// Number of rows of the serving replica that were compared.
     pub(crate) rows: u64,
 }
 
-/// Compares two runs from the same place on.
+/// Compares two runs that start at the same key.
 pub(crate) fn compare(table: &Table, serving: &Run, building: &Run) -> Result<Chunk> {
     let (left, right) = (keyed(table, serving)?, keyed(table, building)?);
     let end = match (last(&left, serving), last(&right, building)) {
@@ -61,11 +64,11 @@ fn keyed<'a>(table: &Table, run: &'a Run) -> Result<Vec<(Key, &'a Row)>> {
     if ascends {
         Ok(rows)
     } else {
-        Err(Error::internal(format!("a site gave rows of \"{}\" out of order", table.name)))
+        Err(Error::internal(format!("a site returned rows of table \"{}\" out of order", table.name)))
     }
 }
 
-/// The key up to which a run tells what is there; `None`: it tells all.
+/// Returns the last key that a run covers, or `None` if it reaches the end of the replica.
 fn last<'a>(rows: &'a [(Key, &Row)], run: &Run) -> Option<&'a Key> {
     if run.whole { None } else { rows.last().map(|(key, _)| key) }
 }

@@ -1,72 +1,76 @@
-//! How far a copy is that is being built: a state machine whose state is kept, so that it goes on after a crash.
+//! Backfill progress: a checkpoint that is persisted so that a backfill resumes after a crash, and the adaptive chunk
+//! size.
 //!
-//! Invariants: all keys up to `after` are the same at the copy as at the serving ones (in the pass that copies), or were seen to be (in the
-//! one that verifies); what is kept may lag behind, which costs comparing some rows again, and is never ahead. A course belongs to one
-//! attempt at building the copy: `since` is the catalog's version of its beginning.
+//! Invariants:
+//!
+//! - All keys up to `after` have been copied (in the copy pass) or verified (in the verify pass).
+//! - The stored checkpoint is never ahead of the data. It may lag, in which case some rows are compared again.
+//! - A checkpoint belongs to one backfill attempt, identified by `since`, the catalog version at which it started.
 
 use crate::rows::Key;
 use atoll_model::CatalogVersion;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The version of its stored form.
+/// Version of the stored checkpoint format.
 pub(crate) const FORMAT: u32 = 1;
 
-/// Rows of the first chunk.
+/// Number of rows in the first chunk.
 pub(crate) const FIRST_ROWS: usize = 500;
 
-/// Rows of a chunk at most.
+/// Maximum number of rows in a chunk.
 const MOST_ROWS: usize = 16 << 10;
 
-/// Chunks that take less time grow, and those that take four times as long shrink: whoever wants one of their rows waits for so long.
+/// Chunks grow if they take less time than this, and shrink if they take four times as long. A chunk's duration is the
+/// time for which it can block writers.
 const SHORT: Duration = Duration::from_millis(40);
 
 /// A single-row chunk that takes longer than this has waited for a lock.
 const MAX_OVERHEAD: Duration = Duration::from_secs(1);
 
-/// What is being done.
+/// The phase of a backfill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Pass {
-    /// Rows are made the same.
+    /// Rows are being copied.
     Copy,
-    /// It is seen to that they are.
+    /// The copied rows are being verified.
     Verify,
-    /// They are: the copy may serve.
+    /// Verification has finished, and the replica can be promoted.
     Done,
 }
 
-/// The state.
+/// The persistent progress of a backfill.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Course {
     pub(crate) since: CatalogVersion,
     pub(crate) pass: Pass,
-    /// The last key that is done.
+    /// The last key processed.
     pub(crate) after: Option<Key>,
-    /// Rows compared in this pass.
+    /// Number of rows compared in this pass.
     pub(crate) rows: u64,
-    /// Rows written in all.
+    /// Total number of rows written.
     pub(crate) written: u64,
-    /// Microseconds since 1970.
+    /// Start time, in microseconds since the Unix epoch.
     pub(crate) began: i64,
 }
 
-/// What a chunk has come to.
+/// The progress made by one chunk.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Progress {
-    /// The last key that is done now; `None`: nothing is left.
+    /// The last key processed, or `None` if the pass is complete.
     pub(crate) end: Option<Key>,
     pub(crate) rows: u64,
     pub(crate) written: u64,
 }
 
 impl Course {
-    /// The beginning.
+    /// Creates the checkpoint for a new backfill.
     pub(crate) fn new(since: CatalogVersion, now: i64) -> Self {
         Course { since, pass: Pass::Copy, after: None, rows: 0, written: 0, began: now }
     }
 
-    /// A chunk is committed.
+    /// Records a committed chunk.
     pub(crate) fn advance(&mut self, progress: Progress) {
         self.rows += progress.rows;
         self.written += progress.written;
@@ -83,11 +87,11 @@ impl Course {
     }
 }
 
-/// How many rows the next chunk has, so that nobody waits long for it, nor it for others.
+/// Adapts the number of rows per chunk, so that chunks and other transactions do not block each other for long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pace {
     rows: usize,
-    /// The time of the last single-row chunk: what round trips and the commit cost, however small a chunk is.
+    /// Duration of the last single-row chunk, which approximates the fixed cost of the round trips and the commit.
     overhead: Duration,
 }
 
@@ -102,18 +106,18 @@ impl Pace {
         self.rows
     }
 
-    /// Whether the next chunk is a single row, which may be waited for: who holds one row and waits for no other at the same
-    /// site cannot be part of a deadlock there.
+    /// Returns true if the next chunk may wait for a row lock. Only a single-row chunk may, because it holds no other
+    /// row at that site and so cannot deadlock there.
     pub(crate) fn waits(self) -> bool {
         self.rows == 1
     }
 
-    /// A chunk went through, in this time.
+    /// Adjusts the size after a chunk that completed in `took`.
     pub(crate) fn went(&mut self, took: Duration) {
         if self.rows == 1 {
             self.overhead = took.min(MAX_OVERHEAD);
         }
-        // On a slow link or disk no chunk is short, and the size would never grow again.
+        // Allow for the fixed overhead. Otherwise the size would never grow on a slow link or disk.
         let short = SHORT.max(self.overhead * 2);
         if took < short {
             self.rows = (self.rows * 2).min(MOST_ROWS);
@@ -122,12 +126,12 @@ impl Pace {
         }
     }
 
-    /// Somebody else has a lock on the next row.
+    /// Shrinks the next chunk to one row, because another transaction has locked that row.
     pub(crate) fn single(&mut self) {
         self.rows = 1;
     }
 
-    /// A chunk failed in a way that may pass.
+    /// Shrinks the next chunk after a transient error.
     pub(crate) fn slower(&mut self) {
         self.rows = (self.rows / 4).max(1);
     }

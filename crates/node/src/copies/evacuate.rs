@@ -1,7 +1,7 @@
-//! Replaces the group members of a node that is drained or removed.
+//! Replaces the group members on a node that is drained or removed.
 //!
-//! Invariant: the node's sites are still members, by the roster, until their replacements are built and count for
-//! commits. An interrupted replacement continues in the background, and repeating the statement waits for it.
+//! Invariant: the roster keeps the node's sites as members until their replacements are built and count towards the
+//! commit quorum. An interrupted replacement continues in the background, and repeating the statement waits for it.
 
 use crate::context::NodeContext;
 use crate::groups::Roster;
@@ -33,7 +33,7 @@ pub(super) fn check_spare_nodes(node: &Arc<NodeContext>, leaving: NodeId) -> Res
 /// Moves the members on `leaving` to other nodes, one group at a time, and waits until they have left.
 ///
 /// # Errors
-/// `NotInPrerequisiteState`: there is no spare node, or a group has no quorum; those of changing the catalog.
+/// `NotInPrerequisiteState` if there is no spare node or a group has no quorum, or any error from changing the catalog.
 pub(super) async fn replace_members(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
     let groups: Vec<SiteId> = node.catalog.latest().groups().map(|group| group.id).collect();
     for id in groups {
@@ -91,7 +91,7 @@ fn no_spare_node(group: &Site, leaving: NodeId) -> Error {
         ))
 }
 
-/// Waits until the group no longer needs the sites of `leaving`, and has emptied them if they answer.
+/// Waits until the group no longer needs the sites of `leaving`, and has emptied them if they are reachable.
 async fn wait_until_left(node: &Arc<NodeContext>, group: &Site, leaving: NodeId) -> Result<()> {
     let mut progressed = Instant::now();
     loop {
@@ -109,7 +109,7 @@ async fn wait_until_left(node: &Arc<NodeContext>, group: &Site, leaving: NodeId)
                 let message = format!("node {leaving} could not be replaced in replica group \"{}\"", group.name);
                 return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
                     .detail(cause)
-                    .hint("Fix what atoll.group_members reports, and repeat the statement."));
+                    .hint("Fix the problem that atoll.group_members reports, and repeat the statement."));
             }
             Some(_) => {}
             None => progressed = Instant::now(),
@@ -118,7 +118,7 @@ async fn wait_until_left(node: &Arc<NodeContext>, group: &Site, leaving: NodeId)
     }
 }
 
-/// Describes what keeps a group from changing its members now, if anything does.
+/// Returns the reason why a group cannot change its members now, if there is one.
 fn obstacle(node: &Arc<NodeContext>, catalog: &Catalog, group: SiteId, roster: &Roster) -> Option<String> {
     let info = node.sites.group(group)?.info()?;
     if let Some(problem) = info.problem {

@@ -30,7 +30,7 @@ pub(super) async fn rebuild_replica(
     wait: bool,
 ) -> Result<()> {
     let fragment = &table.fragments[at];
-    let replicator = node.replicator.as_ref().ok_or_else(|| Error::internal("a leaderless table without a driver"))?;
+    let replicator = node.replicator.as_ref().ok_or_else(|| Error::internal("leaderless table has no replicator"))?;
     table.check_may_rebuild(fragment, site, &node.catalog.current.load().site_name(site))?;
     // Writers wait until the other replicas have every write of this one.
     let txn = Txn::begin(node, maintenance_options());

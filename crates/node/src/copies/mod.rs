@@ -1,13 +1,17 @@
-//! Copies that are being built while their tables are used: those of moved fragments, and those that were set aside while their sites
-//! were down.
+//! Online backfill of replicas: the targets of fragment moves, and replicas that were marked stale while their site was
+//! down.
 //!
-//! The catalog says which there are (`Fragment::joining`, `Fragment::behind`); all writers write the joining ones as well
-//! (`transaction/joining.rs`). Here is what brings them the rows that were there before: for each a task goes through the fragment in
-//! chunks, a transaction each ([`chunk`]), copies, verifies, and then has the catalog changed so that the copy serves ([`build`]). What
-//! [`compare`] and [`course`] decide is free of I/O. Copies at sites that are down are set aside, and come back, in [`aside`].
+//! The catalog lists these replicas (`Fragment::joining`, `Fragment::behind`), and every writer also writes to the
+//! joining ones (`transaction/joining.rs`). This module supplies the rows that existed before. One task per replica
+//! scans the fragment in chunks, with one transaction per chunk ([`chunk`]). The task copies, verifies, and then
+//! promotes the replica in the catalog ([`backfill`]). [`compare`] and [`checkpoint`] contain the logic that needs no I/O.
+//! [`stale`] marks replicas stale when their site is down, and starts their catch-up when it returns.
 //!
-//! Invariants: whatever is begun is in the catalog, so it goes on after a crash; a copy serves only after a pass over all of it has found no
-//! difference; one task at a time builds a copy.
+//! Invariants:
+//!
+//! - Every backfill is recorded in the catalog, so it resumes after a crash.
+//! - A replica serves only after a full verification pass has found no difference.
+//! - At most one task backfills a replica at a time.
 
 mod aside;
 mod balance;
@@ -43,13 +47,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How often it is looked what there is to do.
+/// Interval between checks for new work.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Ended moves that are remembered, for the view.
+/// Number of finished moves retained for `atoll.moves`.
 const REMEMBERED: usize = 100;
 
-/// A copy.
+/// Identifies a replica by fragment and site.
 pub(crate) type Copy = (FragmentId, SiteId);
 
 /// Runs the backfill tasks and tracks their progress.
@@ -65,12 +69,12 @@ pub(crate) struct ReplicaManager {
     ended: Mutex<VecDeque<MoveInfo>>,
 }
 
-/// What is known of a copy that is being built.
+/// The status of one backfill.
 #[derive(Clone)]
 struct Standing {
     course: Course,
     error: Option<Error>,
-    /// It will not go on by itself.
+    /// True if the backfill has failed and will not be retried.
     failed: bool,
 }
 
@@ -114,12 +118,12 @@ impl DataLossHandler for ReplicaManager {
     }
 }
 
-/// Sees to it that everything that is to be built has its task, until the node is gone.
+/// Handles site failures and starts a task for every pending backfill, until the node is dropped.
 pub(crate) async fn run(manager: Weak<ReplicaManager>) {
     if let Some(manager) = manager.upgrade()
         && let Err(error) = build::forget_ended(&manager.node).await
     {
-        tracing::warn!(%error, "what was kept of copies that are not being built any more could not be removed");
+        tracing::warn!(%error, "could not remove obsolete backfill checkpoints");
     }
     let mut told = BTreeSet::new();
     loop {

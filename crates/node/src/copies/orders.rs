@@ -1,4 +1,4 @@
-//! MOVE FRAGMENT and CANCEL MOVE as the client sees them, and the rows of `atoll.moves`.
+//! MOVE FRAGMENT, CANCEL MOVE and the rows of `atoll.moves`.
 
 use super::course::Pass;
 use super::{Copy, ReplicaManager};
@@ -12,10 +12,10 @@ use atoll_ports::site::BranchOptions;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long it is tried to begin, or to give up, a move while others use the table.
+/// Lock timeout for starting or cancelling a move while the table is in use.
 const LOCK: Duration = Duration::from_secs(30);
 
-/// Begins a move, and waits for it if that is wanted.
+/// Starts a move, and waits for it to finish if requested.
 pub(crate) async fn move_fragment(manager: &ReplicaManager, order: MoveOrder) -> Result<()> {
     let MoveOrder { table, fragment, from, to, wait } = order;
     let begin = CatalogCommand::BeginMove { table: table.clone(), fragment: fragment.clone(), from, to: to.clone() };
@@ -23,14 +23,14 @@ pub(crate) async fn move_fragment(manager: &ReplicaManager, order: MoveOrder) ->
     apply(&manager.node, begin).await?;
     let catalog = manager.node.catalog.latest();
     let (found, at) = catalog.fragment_named(Some(&table), &fragment)?;
-    // The task is the one of the table from which the others are derived.
+    // The backfill task belongs to the root of the co-located tables.
     let root = catalog.co_located(found.id).first().and_then(|id| catalog.tables.get(id)).unwrap_or(found);
     let copy = (root.fragments[at].id, catalog.site(&to).map_or(SiteId(0), |s| s.id));
     manager.node.serving.wake.notify_one();
     if wait { wait_for(manager, copy, &fragment).await } else { Ok(()) }
 }
 
-/// Gives an earlier copy at the same site some time to be removed.
+/// Waits a limited time for an earlier replica on the target site to be purged.
 async fn wait_for_purge(node: &Arc<NodeContext>, table: &str, fragment: &str, to: &str) {
     let catalog = node.catalog.latest();
     let (Ok((table, at)), Some(site)) = (catalog.fragment_named(Some(table), fragment), catalog.site(to)) else {
@@ -55,9 +55,9 @@ pub(super) async fn wait_for(manager: &ReplicaManager, copy: Copy, name: &str) -
             None => {
                 return Err(Error::new(
                     ErrorKind::NotInPrerequisiteState,
-                    format!("fragment \"{name}\" was dropped, or emptied, while it was moved"),
+                    format!("fragment \"{name}\" was dropped or truncated during the move"),
                 )
-                .hint("A move of a fragment that was emptied goes on: see atoll.moves."));
+                .hint("The move of a truncated fragment continues. See atoll.moves."));
             }
             Some(f) if f.replicas.contains(&copy.1) => return Ok(()),
             Some(f) if !f.copies().any(|site| site == copy.1) => {
@@ -75,17 +75,17 @@ pub(super) async fn wait_for(manager: &ReplicaManager, copy: Copy, name: &str) -
         if let Some(error) = failure {
             return Err(error);
         }
-        // Should a notification come from somewhere else than expected, it is looked now and then.
+        // Poll as well, in case the state changes without a notification.
         let _ = tokio::time::timeout(super::PERIOD, settled).await;
     }
 }
 
-/// Why a copy is not built any further, if so: at the node that builds it.
+/// Returns the error that stopped a backfill, if any. Must be called on the node that runs the backfill.
 pub(crate) fn held_up(manager: &ReplicaManager, copy: Copy) -> Option<Error> {
     manager.standing(copy).filter(|standing| standing.failed)?.error
 }
 
-/// Gives a move up.
+/// Cancels a move.
 pub(crate) async fn cancel_move(node: &Arc<NodeContext>, table: &str, fragment: &str) -> Result<()> {
     apply(node, CatalogCommand::CancelMove { table: table.into(), fragment: fragment.into() }).await?;
     node.serving.wake.notify_one();
@@ -99,7 +99,7 @@ async fn apply(node: &Arc<NodeContext>, command: CatalogCommand) -> Result<()> {
     txn.commit().await.map(|_| ())
 }
 
-/// What there is to see.
+/// Returns the rows of `atoll.moves`.
 pub(crate) fn moves(manager: &ReplicaManager) -> Vec<MoveInfo> {
     let definitions = manager.node.catalog.current.load_full();
     let site = |id: SiteId| definitions.site_name(id);

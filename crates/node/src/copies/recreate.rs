@@ -1,7 +1,7 @@
-//! Recreates the table of a replica at a database that has lost it.
+//! Recreates a replica's table in an external database that has lost it.
 //!
-//! Invariant: a table is created or replaced only for a replica that the catalog does not let serve, so an empty
-//! table is never read as the fragment's content. Adopted tables are never touched.
+//! Invariant: a table is created or replaced only for a replica that is not serving according to the catalog, so an
+//! empty table is never read as the fragment's content. Adopted tables are never modified.
 
 use super::chunk::Target;
 use crate::context::NodeContext;
@@ -19,7 +19,7 @@ fn is_missing_table(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog | ErrorKind::InvalidSchema)
 }
 
-/// True if the error can mean that a site's table is missing or has an older definition.
+/// Returns true if the error can mean that a site's table is missing or has an older definition.
 pub(super) fn suggests_outdated_table(error: &Error) -> bool {
     is_missing_table(error)
         || matches!(
@@ -57,7 +57,8 @@ pub(crate) async fn create_missing_tables(definitions: &Definitions, site: &dyn 
     Ok(())
 }
 
-/// True if the table of a replica that is catching up differs from its definition, and the source can refill it.
+/// Returns true if the table of a replica that is catching up differs from its definition, and the source can refill
+/// it.
 pub(super) async fn needs_new_table(node: &Arc<NodeContext>, target: Target) -> Result<bool> {
     let txn = Txn::begin(node, maintenance_options());
     let Some((source, replica)) = stale_replica(&txn, target)? else { return Ok(false) };
@@ -72,7 +73,7 @@ pub(super) async fn needs_new_table(node: &Arc<NodeContext>, target: Target) -> 
 pub(super) async fn replace_table(node: &Arc<NodeContext>, target: Target) -> Result<()> {
     let txn = Txn::begin(node, maintenance_options());
     let Some((_, replica)) = stale_replica(&txn, target)? else { return Ok(()) };
-    // Keeps writers out, and fails if the replica's state has changed meanwhile.
+    // The lock blocks writers, and fails if the replica's state has changed in the meantime.
     txn.lock_table(&replica.table, TableLock::Exclusive).await?;
     let site = node.sites.get(target.site)?.site;
     create(&*site, &replica).await?;
@@ -80,7 +81,8 @@ pub(super) async fn replace_table(node: &Arc<NodeContext>, target: Target) -> Re
     Ok(())
 }
 
-/// The source and the replica of a catch-up, unless the replica is adopted, at a group, or no longer catching up.
+/// Returns the source and the target of a catch-up, unless the target is adopted, is stored in a replica group, or is
+/// no longer catching up.
 fn stale_replica(txn: &Txn, target: Target) -> Result<Option<(Replica, Replica)>> {
     let catalog = txn.catalog();
     let Some(table) = catalog.tables.get(&target.table) else { return Ok(None) };

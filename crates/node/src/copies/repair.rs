@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long another node waits for the leader to finish a repair, which may copy a whole fragment.
+/// Timeout for a repair that is forwarded to the coordinator. A repair may copy a whole fragment.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Records that a site has lost committed writes. Its replicas catch up from the others, and fragments that have no
@@ -36,8 +36,8 @@ pub(crate) async fn report_lost_site(node: &Arc<NodeContext>, site: SiteId) -> R
     Ok(())
 }
 
-/// Rebuilds the embedded replicas of fragments that also serve on `newer`, a database site that has outlived a restore
-/// of the data directory.
+/// Rebuilds the embedded replicas of fragments that also have a serving replica on `newer`, an external database whose
+/// data is newer than the restored data directory.
 pub(crate) async fn rebuild_embedded_replicas(manager: &ReplicaManager, newer: SiteId) -> Result<()> {
     let catalog = manager.node.catalog.latest();
     let is_embedded = |site: &&SiteId| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
@@ -51,7 +51,7 @@ pub(crate) async fn rebuild_embedded_replicas(manager: &ReplicaManager, newer: S
     Ok(())
 }
 
-/// Carries out a repair on the leading node.
+/// Runs a repair, or forwards it to the coordinator.
 pub(crate) async fn repair(manager: &ReplicaManager, repair: Repair) -> Result<Vec<String>> {
     if let Some(term) = manager.node.role.follows() {
         return term.ask_within(term.links().lead(), &Question::Repair(repair), REPAIR_TIMEOUT).await;
@@ -61,7 +61,7 @@ pub(crate) async fn repair(manager: &ReplicaManager, repair: Repair) -> Result<V
     match repair {
         Repair::Rebuild { table, fragment, site, wait } => {
             let (table, at) = catalog.fragment_named(table.as_deref(), &fragment)?;
-            // Co-located replicas catch up together, but each leaderless one is rebuilt by itself.
+            // Co-located replicas catch up together, but leaderless replicas are rebuilt individually.
             let table = if table.leaderless().is_some() { table } else { catalog.root_of(table) };
             rebuild(manager, table, at, site_named(&catalog, &site)?, wait).await?;
             Ok(vec![])
@@ -120,7 +120,7 @@ async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossS
         {
             let name = catalog.site_name(group);
             tracing::warn!(group = name, "accepted the loss of data in a replica group");
-            outcomes.push(format!("replica group \"{name}\" goes on from its most advanced member"));
+            outcomes.push(format!("replica group \"{name}\" resumes from its most advanced member"));
         }
     }
     for (table, at) in fragments {
@@ -161,7 +161,7 @@ async fn accept_loss(
     Ok(Some(format!("{subject} serves again with the {rows} on site \"{site}\"")))
 }
 
-/// The number of rows and the site of the replica that has the most rows, counting co-located tables too.
+/// Returns the row count and site of the replica with the most rows, taking co-located tables into account.
 async fn fullest_replica(
     node: &Arc<NodeContext>,
     catalog: &Catalog,
@@ -188,7 +188,7 @@ async fn fullest_replica(
     let most = counts.iter().map(|(total, ..)| *total).max();
     counts.retain(|(total, ..)| Some(*total) == most);
     let [(total, rows, site), ref tied @ ..] = counts[..] else {
-        return Err(Error::internal("a fragment without a replica"));
+        return Err(Error::internal("fragment has no replicas"));
     };
     // Either may be the newer one: a backup can be older or newer than the writes that a replica has missed.
     for (.., other) in tied.iter().filter(|_| total > 0) {
@@ -198,7 +198,7 @@ async fn fullest_replica(
                 ErrorKind::NotInPrerequisiteState,
                 format!("cannot choose a replica of \"{name}\""),
             )
-            .detail(format!("Sites \"{site}\" and \"{other}\" have equally many rows, but not the same ones."))
+            .detail(format!("Sites \"{site}\" and \"{other}\" have the same number of rows, but the rows differ."))
             .hint(format!("Name the newer one: ACCEPT DATA LOSS FOR FRAGMENT \"{name}\" USING site.")));
         }
     }

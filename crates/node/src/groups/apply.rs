@@ -1,9 +1,10 @@
-//! Has a member's rows follow the log.
+//! Applies committed log entries to a member's rows.
 //!
-//! Entries that the member has run as the leader are in already if their marks are there; then only the marks are deleted. That is all there is to do at the
-//! leader, and it is how one that was deposed finds out which of its commits have come through.
+//! An entry that the member executed as leader is already applied if its commit marker exists, and then only the marker
+//! is deleted. The current leader needs nothing else. A deposed leader uses the markers to determine which of its local
+//! commits succeeded.
 //!
-//! Invariant: rows, marks and how far the member has applied change in one transaction, so each entry has its effect exactly once.
+//! Invariant: rows, markers and the applied index change in one transaction, so each entry is applied exactly once.
 
 use super::driver::{Driver, State};
 use super::entry::{Batch, Entry, Mark};
@@ -18,14 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long batches gather while nobody waits for them: each round costs the member a flush.
+/// Time for which batches accumulate while no caller waits for them. Each round costs the member a flush.
 const GATHER: Duration = Duration::from_millis(40);
-/// Before what has failed is tried again.
+/// Delay before retrying after an error.
 const RETRY: Duration = Duration::from_millis(100);
-/// How often the protocol hears of checkpoints, each of which is followed by a trim.
+/// Interval between checkpoint reports to the state machine. Each report triggers a log trim.
 const CHECKPOINTS: Duration = Duration::from_secs(1);
 
-/// Applies batches as they are committed. It does not end.
+/// Applies batches as they are committed. Never returns.
 pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     let mut failed_at = None;
     loop {
@@ -33,7 +34,8 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
         if error.kind() == ErrorKind::SiteUnavailable {
             member.suspected.notify_one();
         }
-        // Once, that is a transaction of an earlier leader or applier that was still under way, and has come through.
+        // A single such error can be caused by an in-flight transaction of an earlier leader or applier that has now
+        // committed.
         let may_pass = matches!(error.kind(), ErrorKind::SerializationFailure | ErrorKind::UniqueViolation);
         let applied = driver.look(|state| state.members[&member.id()].applied);
         if failed_at.replace(applied) == Some(applied) || !may_pass {
@@ -43,12 +45,13 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     }
 }
 
-/// Shows why a member does not apply batches. One whose rows do not fit them is built anew, if another one has applied them.
+/// Records why a member cannot apply batches. If its rows conflict with the log and another member has applied those
+/// batches, the member is rebuilt.
 fn complain(driver: &Driver, state: &mut State, member: &Member, error: Error) {
     let differs =
         matches!(error.kind(), ErrorKind::DataCorrupted | ErrorKind::UndefinedTable | ErrorKind::UndefinedColumn);
     if state.known(member.id()).problem.replace(error.clone()).is_none() {
-        tracing::warn!(group = driver.name(), member = member.name, %error, "a member does not apply the log");
+        tracing::warn!(group = driver.name(), member = member.name, %error, "could not apply the log on a member");
     }
     let applied = state.members[&member.id()].applied;
     let has_donor = state.those(Progress::votes).any(|other| other.problem.is_none() && other.applied > applied);
@@ -88,10 +91,12 @@ async fn follow(driver: &Driver, member: &Member) -> Result<std::convert::Infall
     }
 }
 
-/// Rolls back what earlier leaders have left prepared at a member. Of what is committed, the log has all.
+/// Rolls back the transactions that earlier leaders left prepared on a member. The log contains everything that was
+/// committed.
 pub(super) async fn abort_left(driver: &Driver, member: &Member) -> Result<()> {
     let (prefix, prepared) = (member.prefix(), member.site.in_doubt().await?);
-    // After the list: a leader that serves has done this before it began.
+    // Check this after listing. A serving leader has already done this cleanup, so the prepared transactions are its
+    // own.
     if driver.setup.seat.is_taken_by(member.id()) {
         return Ok(());
     }
@@ -101,12 +106,13 @@ pub(super) async fn abort_left(driver: &Driver, member: &Member) -> Result<()> {
     Ok(())
 }
 
-/// What a member has, for as long as nothing fails.
+/// A member's apply state, which is reloaded after any error.
 struct Applier<'a> {
     member: &'a Member,
     applied: Applied,
     copies: Copies,
-    /// Marks that were there at the beginning: a member that was built from a leader has some of that one's.
+    /// Commit markers present at startup. A member that was rebuilt from a leader inherits some of that leader's
+    /// markers.
     marks: HashSet<Mark>,
 }
 
@@ -122,7 +128,7 @@ impl<'a> Applier<'a> {
         })
     }
 
-    /// Applies some of these batches, the first one at least, in one transaction.
+    /// Applies a non-empty prefix of `batches` in one transaction.
     async fn apply(&mut self, batches: &[Batch]) -> Result<()> {
         let (mut entries, mut to, mut defines) = (vec![], self.applied, false);
         for batch in batches {
@@ -153,7 +159,8 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// The marks of the entries whose effects are in. They are deleted, and the others' effects can come no more.
+    /// Returns and deletes the markers of the entries that are already applied. Afterwards, the original transactions
+    /// of the other entries can no longer commit.
     async fn done(&self, branch: &dyn Branch, entries: &[Entry]) -> Result<HashSet<Mark>> {
         let store = &self.member.store;
         let may_be_done = entries.iter().filter_map(|entry| match entry {
@@ -164,7 +171,7 @@ impl<'a> Applier<'a> {
         let done: HashSet<Mark> = store.unmark(branch, &marks).await?.into_iter().collect();
         marks.retain(|mark| !done.contains(mark));
         if !marks.is_empty() {
-            // Waits for transactions that are still under way.
+            // Writing the markers waits for transactions that are still in flight.
             store.mark(branch, &marks).await?;
             store.unmark(branch, &marks).await?;
         }

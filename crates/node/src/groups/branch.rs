@@ -1,7 +1,7 @@
-//! A transaction's part at a group: a branch at the leader, and a record of what it has done there.
+//! A transaction's branch at a replica group: a branch on the leader, and a record of its operations.
 //!
-//! Invariants: the record is what the branch has written, or the transaction cannot commit; what a member answers is passed on only if that member was
-//! still in office afterwards.
+//! Invariants: a transaction can commit only if the record matches what the branch wrote. A member's response is
+//! returned only if that member still held its role afterwards.
 
 use super::check::{self, Snapshots};
 use super::entry::{Image, Lock, Op, Work};
@@ -23,36 +23,37 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
-/// Bytes that a transaction may write to a group: its entry is in memory, and each member stores it in one transaction.
+/// Maximum number of bytes that a transaction can write to a group. Its log entry is held in memory, and each member
+/// stores it in one transaction.
 const MAX_WRITTEN: usize = 256 << 20;
 
-/// The branch.
+/// A branch at a replica group.
 pub(super) struct GroupBranch {
     place: Place,
-    /// `None`: it reads at a follower.
+    /// `None` if the branch reads from a follower.
     leader: Option<Arc<Leader>>,
     options: BranchOptions,
-    /// The member's, to be called; it is rolled back with [`Record::open`].
+    /// The branch on the member. It is rolled back when [`BranchRecord::open`] is dropped.
     branch: Arc<dyn Branch>,
     record: Mutex<Record>,
-    /// Of all members, once they are compared.
+    /// Snapshots of all members, taken when they are first compared.
     snapshots: OnceCell<Snapshots>,
 }
 
 #[derive(Default)]
 struct Record {
-    /// `None`: it has ended.
+    /// `None` once the branch has ended.
     open: Option<Open>,
     ops: Vec<Op>,
     locks: Vec<Lock>,
     footprint: Footprint,
     bytes: usize,
-    /// Calls that write and have not succeeded.
+    /// Number of write calls that have started but not succeeded.
     unfinished: usize,
     savepoints: Vec<Savepoint>,
 }
 
-/// The member's savepoint, and how long the record was.
+/// The member's savepoint, and the size of the record when it was set.
 #[derive(Clone, Copy)]
 struct Savepoint {
     own: u64,
@@ -77,7 +78,7 @@ impl GroupBranch {
         Ok(GroupBranch { place, leader, options, branch, record, snapshots: OnceCell::new() })
     }
 
-    /// Purges a fragment at the leader and logs that, unless it was done before.
+    /// Purges a fragment on the leader and logs the purge, unless it was already purged.
     pub(super) async fn purge(leader: Arc<Leader>, fragment: FragmentId) -> Result<()> {
         let this = Self::open(leader.place.clone(), Some(leader), BranchOptions::default()).await?;
         let member = &this.place.member;
@@ -102,7 +103,7 @@ impl GroupBranch {
         })
     }
 
-    /// Records what a call is about to do, and makes the call.
+    /// Records a write operation and then performs it.
     async fn write(&self, op: Op, bytes: usize, call: impl Future<Output = Result<()>>) -> Result<()> {
         self.leader()?;
         {
@@ -112,8 +113,9 @@ impl GroupBranch {
             record.bytes += bytes;
             if record.bytes > MAX_WRITTEN {
                 let (most, group) = (MAX_WRITTEN >> 20, self.place.driver.name());
-                let message = format!("a transaction writes at most {most} MiB to replica group \"{group}\"");
-                return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Commit in between: atoll load does."));
+                let message = format!("a transaction cannot write more than {most} MiB to replica group \"{group}\"");
+                return Err(Error::new(ErrorKind::ProgramLimit, message)
+                    .hint("Split the work into several transactions, as atoll load does."));
             }
         }
         self.place.ask(call).await?;
@@ -122,7 +124,8 @@ impl GroupBranch {
         Ok(())
     }
 
-    /// The same for a call that concerns a fragment as a whole. A commit whose client has given up may be under way, with no lock on the table.
+    /// Records and performs an operation on a whole fragment. First waits for in-flight commits, because a commit whose
+    /// client has timed out no longer holds a table lock.
     async fn alter(&self, fragment: FragmentId, op: Op, call: impl Future<Output = Result<()>>) -> Result<()> {
         let mut whole = Footprint::default();
         whole.add_fragment(fragment, LockMode::Exclusive);
@@ -131,7 +134,7 @@ impl GroupBranch {
         self.write(op, 0, call).await
     }
 
-    /// What a member streams, for as long as it is in office.
+    /// Wraps a member's result stream so that it fails when the member loses its role.
     fn watched(&self, batches: Result<BatchStream>) -> Result<BatchStream> {
         let next = async |(place, mut batches): (Place, BatchStream)| {
             let batch = place.ask(async { batches.next().await.transpose() }).await?;
@@ -140,7 +143,7 @@ impl GroupBranch {
         Ok(stream::try_unfold((self.place.clone(), self.place.check(batches)?), next).boxed())
     }
 
-    /// Ends the branch for the transaction. The answer is what it has done.
+    /// Ends the branch and returns its recorded work.
     fn end(&self) -> Result<(Open, Work)> {
         let Record { open, ops, locks, footprint, unfinished, .. } = std::mem::take(&mut *self.record.lock());
         let open = open.ok_or_else(|| Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"))?;
@@ -252,7 +255,7 @@ impl Branch for GroupBranch {
         self.place.ask(self.branch.own_digest(&self.copy(at), range)).await
     }
 
-    /// That of the leader; and of the other members, also where their rows are not the leader's.
+    /// Returns the leader's drift, plus the drift of the other members and any differences between the members' rows.
     async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
         let mut drift = self.place.ask(self.branch.drift(&self.copy(at))).await?;
         if drift.iter().all(|drift| drift.readable) {
@@ -307,14 +310,14 @@ impl Branch for GroupBranch {
     }
 
     fn has_locks(&self) -> bool {
-        // A branch that was rolled back with its leader may not know any more.
+        // Use the record, because the member's branch may have been rolled back by a leader change.
         let record = self.record.lock();
         !record.ops.is_empty() || !record.locks.is_empty()
     }
 
     async fn commit(&self) -> Result<Timestamp> {
         if !self.has_locks() && self.options.isolation != Isolation::Serializable && self.place.over.is_cancelled() {
-            // What it has read stays true of the time when it did.
+            // The reads remain valid as of their snapshot, even though the leader has changed.
             self.rollback();
             return Ok(self.snapshot());
         }

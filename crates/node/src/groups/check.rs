@@ -1,6 +1,6 @@
-//! Compares the members: before a table is adopted, and for `VERIFY`.
+//! Compares the members of a group, before a table is adopted and for `VERIFY`.
 //!
-//! Invariants: nothing is committed here; members are compared at one place of the log.
+//! Invariants: this module commits nothing. Members are compared at the same log index.
 
 use super::driver::{Driver, State};
 use super::leader::Place;
@@ -16,26 +16,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a member may take to catch up, or to answer, while commits go on.
+/// Time that a member has to catch up or respond while commits continue.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
-/// The same while they wait.
+/// Time that a member has to catch up or respond while commits are paused.
 const HELD: Duration = Duration::from_secs(2);
-/// How the detail of a finding begins if the member could not be read.
+/// Prefix of a finding's detail when the member could not be read.
 const NOT_COMPARED: &str = "not compared";
 
-/// Returns true if a finding of `VERIFY` says that this member of the group could not be read.
+/// Returns true if a `VERIFY` finding reports that this member of the group could not be read.
 pub(crate) fn is_uncompared(finding: &Finding, member: &str) -> bool {
     let subject = finding.object.as_deref().and_then(|object| object.strip_prefix("member "));
     subject == Some(member) && finding.detail.starts_with(NOT_COMPARED)
 }
 
-/// Makes sure that all members have a table that is to be adopted, with the same rows.
+/// Checks that a table to be adopted exists on all members with the same rows.
 pub(super) async fn adoption(driver: &Driver, at: &Replica) -> Result<()> {
     let members = driver.look(|state| driver.setup.listed(state).iter().map(|k| k.member.clone()).collect::<Vec<_>>());
     let committed = driver.look(|state| state.log.committed());
     let digest = async |member: &Arc<Member>| {
         let digest = async {
-            // The table may have been the group's a moment ago.
+            // The group may have managed this table until recently, so wait for pending entries.
             caught_up(driver, member, committed, PATIENCE).await?;
             let copy = member.copy(at);
             member.inspect(&copy).await?.digest(&copy, &KeyRange::ALL).await
@@ -48,26 +48,26 @@ pub(super) async fn adoption(driver: &Driver, at: &Replica) -> Result<()> {
     Err(Error::new(
         ErrorKind::NotInPrerequisiteState,
         format!(
-            "the table that is adopted as \"{}\" has other rows at member \"{second}\" than at \"{first}\"",
+            "the table to be adopted as \"{}\" has different rows on members \"{second}\" and \"{first}\"",
             at.table.name
         ),
     )
     .detail(format!("They have {} and {} rows, and different checksums.", digests[other].rows, digests[0].rows))
-    .hint("Stop whatever writes to it, and copy it from one member to the others."))
+    .hint("Stop all writes to the table, and copy it from one member to the others."))
 }
 
 async fn caught_up(driver: &Driver, member: &Member, index: Index, within: Duration) -> Result<()> {
-    let late = |_| Err(Error::new(ErrorKind::SiteUnavailable, "it has not caught up with the log"));
+    let late = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the member has not caught up with the log"));
     timeout(within, driver.applied(member.id(), index)).await.unwrap_or_else(late)
 }
 
-/// All members at one place of the log, the leader first.
+/// Snapshots of all members at the same log index, with the leader first.
 pub(super) struct Snapshots(Vec<Snapshot>);
 
-/// A member, and its snapshot or why there is none.
+/// A member and its snapshot, or the error that prevented the snapshot.
 type Snapshot = (Arc<Member>, Result<Arc<dyn Branch>>);
 
-/// No batch is made until this is dropped.
+/// Pauses the creation of batches until it is dropped.
 struct Hold<'a>(&'a Driver);
 
 impl Drop for Hold<'_> {
@@ -77,7 +77,7 @@ impl Drop for Hold<'_> {
 }
 
 impl Snapshots {
-    /// Lets members catch up, and then holds commits back for the moment that the rest takes.
+    /// Waits for the members to catch up, and then briefly pauses commits to take the snapshots.
     pub(super) async fn take(place: &Place) -> Snapshots {
         let driver = &*place.driver;
         let listed = |state: &State| {
@@ -99,7 +99,7 @@ impl Snapshots {
         Snapshots(members.into_iter().zip(snapshots).collect())
     }
 
-    /// Members whose copy is otherwise than most others', or cannot be looked at.
+    /// Returns the members whose replica differs from the most common content or cannot be read.
     pub(super) async fn differences(&self, at: &Replica) -> Vec<Drift> {
         let digest = async |(member, snapshot): &Snapshot| {
             let (copy, branch) = (member.copy(at), snapshot.clone()?);
@@ -118,7 +118,7 @@ impl Snapshots {
             let detail = match (digest, commonest) {
                 (Err(error), _) => format!("{NOT_COMPARED}: {}", error.message()),
                 (Ok(own), Some((other, theirs))) if *own != theirs => {
-                    format!("its {} rows are not the {} of member \"{}\"", own.rows, theirs.rows, other.name)
+                    format!("its {} rows differ from the {} rows of member \"{}\"", own.rows, theirs.rows, other.name)
                 }
                 (Ok(_), _) => return None,
             };

@@ -1,10 +1,15 @@
-//! How transactions end at a leader: log first, effect later.
+//! The commit path on a leader: a transaction is logged first and committed locally afterwards.
 //!
-//! A transaction that is prepared stays open at the leader, with its locks, and the log has all that another leader needs to do the same. So members need
-//! no two-phase commit of their own, but for serializable transactions, which a member may refuse at their very end.
+//! A prepared transaction stays open on the leader and keeps its locks. The log contains everything that a new leader
+//! needs to recreate it. Members therefore need their own two-phase commit only for serializable transactions, which a
+//! member can reject at commit time.
 //!
-//! Invariants: whatever the leader can refuse, it has been asked for before the entry is logged. An effect that fails deposes the leader before anybody
-//! is answered, and the next one shows the entry before it serves. What is logged is seen through, whether or not anybody waits.
+//! Invariants:
+//!
+//! - Every step that the leader can reject runs before the entry is logged.
+//! - If the local commit fails, the leader is deposed before any client gets a response. The next leader applies the
+//!   entry before it serves.
+//! - A logged entry is processed to completion, even if no caller waits for it.
 
 use super::driver::{State, to_its_end};
 use super::entry::{Entry, Mark, Work};
@@ -18,21 +23,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a commit that is in the log waits for a quorum before its client is told that nobody knows.
+/// Time that a logged commit waits for a quorum before the client is told that the outcome is unknown.
 const COMMIT: Duration = Duration::from_secs(10);
-/// How long one that is not waits for there to be a quorum, before it is refused.
+/// Time that a commit waits for a quorum to be available before it is rejected without being logged.
 const QUORUM: Duration = Duration::from_secs(2);
-/// Bytes that the best follower may have yet to apply, which a failover would wait for. Beyond, each commit is held back for so long.
+/// Maximum apply backlog of the most advanced follower, in bytes, which a failover would have to wait for. Beyond it,
+/// each commit is delayed by up to `THROTTLE_DELAY`.
 const BACKLOG: u64 = 8 << 20;
 const HELD_BACK: Duration = Duration::from_millis(100);
 
-/// A transaction that only the log keeps from committing. Dropping it rolls it back at the leader.
+/// A transaction that only needs to be logged in order to commit. Dropping it rolls it back on the leader.
 pub(super) struct Staged {
     place: Place,
     branch: Open,
     work: Arc<Work>,
     mark: Mark,
-    /// Under which it may be prepared at the member.
+    /// The name under which the transaction may be prepared on the member.
     name: Option<PreparedName>,
     _flight: Flight,
 }
@@ -42,10 +48,10 @@ impl Leader {
     pub(super) async fn commit(self: Arc<Self>, branch: Open, work: Work, options: BranchOptions) -> Result<Timestamp> {
         let mut staged = self.stage(branch, Arc::new(work), options).await?;
         let committed = timeout(QUORUM + COMMIT, to_its_end(async move { staged.commit(None).await })).await;
-        committed.unwrap_or_else(|_| Err(self.place.driver.unknown("too few members have answered")))
+        committed.unwrap_or_else(|_| Err(self.place.driver.unknown("too few members responded")))
     }
 
-    /// The first of two phases.
+    /// Runs the first phase of a two-phase commit.
     pub(super) async fn prepare(
         self: Arc<Self>,
         name: PreparedName,
@@ -55,7 +61,7 @@ impl Leader {
     ) -> Result<()> {
         let slot = Slot::default();
         let mut held = slot.clone().lock_owned().await;
-        // From here on it is listed, and whoever ends it waits.
+        // From here on the transaction is listed as prepared, and a call to finish it waits for the slot.
         self.prepared.lock().insert(name.clone(), slot);
         to_its_end(async move {
             let prepared = async {
@@ -73,10 +79,10 @@ impl Leader {
         .await
     }
 
-    /// The second one.
+    /// Runs the second phase of a two-phase commit.
     ///
     /// # Errors
-    /// `SerializationFailure`: it is for the next leader to do.
+    /// `SerializationFailure` if the next leader must finish the transaction.
     pub(super) async fn finish(self: Arc<Self>, name: PreparedName, commit: bool) -> Result<Finished> {
         let slot = self.prepared.lock().get(&name).cloned();
         let driver = self.place.driver.clone();
@@ -91,7 +97,7 @@ impl Leader {
                 }
                 *held = None;
                 self.prepared.lock().remove(&name);
-                // Serializable transactions may wait for that.
+                // Wake serializable transactions that may be waiting for this one.
                 self.place.driver.change(|_| ());
                 Ok(Finished::Now)
             })
@@ -99,10 +105,10 @@ impl Leader {
         };
         timeout(QUORUM + COMMIT, finishing)
             .await
-            .unwrap_or_else(|_| Err(driver.unavailable("too few members have answered")))
+            .unwrap_or_else(|_| Err(driver.unavailable("too few members responded")))
     }
 
-    /// Has the leader take a transaction for good.
+    /// Runs every step that the leader can reject, so that the transaction is certain to be committable.
     pub(super) async fn stage(&self, branch: Open, work: Arc<Work>, options: BranchOptions) -> Result<Staged> {
         let (place, mark) = (self.place.clone(), self.place.driver.mark());
         let flight = self.enter(work.footprint.clone(), options).await?;
@@ -117,7 +123,7 @@ impl Leader {
         Ok(staged)
     }
 
-    /// Waits for commits under way that conflict with a footprint, as for a lock.
+    /// Waits for in-flight commits that conflict with `footprint`, subject to the lock timeout.
     pub(super) async fn enter(&self, footprint: super::footprint::Footprint, options: BranchOptions) -> Result<Flight> {
         let limit = if options.lock_timeout.is_zero() { Duration::MAX } else { options.lock_timeout };
         let late = |_| Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout");
@@ -126,13 +132,13 @@ impl Leader {
 }
 
 impl Place {
-    /// Logs an entry that has no effect.
+    /// Logs an entry that does not change any rows.
     async fn log(&self, entry: Entry) -> Result<()> {
         self.admit().await?;
         self.driver.log(&self.over, Some(entry)).await.map(drop)
     }
 
-    /// Refuses an entry that could not be committed, and holds one back while followers lag.
+    /// Rejects an entry if there is no quorum, and delays it while the followers lag.
     async fn admit(&self) -> Result<()> {
         let driver = &self.driver;
         let is_keeping_up = |state: &State| {
@@ -159,7 +165,9 @@ impl Staged {
             let Some(name) = name else { return branch.commit().await };
             match place.member.site.finish(name, true).await? {
                 Finished::Now => Ok(now()),
-                Finished::Missing => Err(Error::internal(format!("somebody else has ended transaction {name}"))),
+                Finished::Missing => {
+                    Err(Error::internal(format!("prepared transaction {name} was resolved by another session")))
+                }
             }
         };
         match place.over.run_until_cancelled(effect).await {
@@ -179,7 +187,7 @@ impl Drop for Staged {
         let (Some(name), Ok(runtime)) = (self.name.take(), tokio::runtime::Handle::try_current()) else { return };
         self.place.claim(&name, false);
         let site = self.place.member.site.clone();
-        // If that fails, it is an orphan.
+        // If this fails, the transaction is cleaned up later as an orphan.
         runtime.spawn(async move { site.finish(&name, false).await });
     }
 }

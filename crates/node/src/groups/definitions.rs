@@ -20,17 +20,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Pause before a comparison that failed is repeated, with the catalog of that moment.
+/// Delay before a failed comparison is retried with the current catalog.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Returns when the leader may serve. Until then the group reports the cause. `reconcile`: a loss was accepted.
+/// Waits until the leader may serve. Until then, the group reports the cause as an error. `reconcile` is true if data
+/// loss was accepted.
 pub(super) async fn wait_until_consistent(group: &Supervised, leader: &Arc<Leader>, reconcile: bool) {
     let name = leader.place.driver.name();
     loop {
         let checked = if reconcile { make_consistent(group, leader).await } else { check(group, &leader.place).await };
         let error = match checked {
             Ok(()) => break,
-            // The member is probably lost, and another one will lead.
+            // The member has probably failed, and another one will become leader.
             Err(error) if error.kind() == ErrorKind::SerializationFailure => None,
             Err(error) if error.kind() == ErrorKind::SiteUnavailable => Some(error),
             Err(error) => Some(unavailable(name, format!("its tables do not match the catalog: {}", error.message()))),
@@ -43,7 +44,7 @@ pub(super) async fn wait_until_consistent(group: &Supervised, leader: &Arc<Leade
     group.unblock();
 }
 
-/// Fails if the members have definitions that the catalog does not know yet.
+/// Fails if the members have definitions that are newer than the catalog.
 async fn check(group: &Supervised, place: &Place) -> Result<()> {
     let stored = read_definitions(place).await?;
     let (catalog, definition) = (group.catalog(), &place.driver.setup.group);
@@ -116,7 +117,7 @@ fn parse(table: &str) -> Result<Table> {
     serde_json::from_str(table).map_err(damaged)
 }
 
-/// The replicas that the catalog places at a group.
+/// Returns the replicas that the catalog allocates to a group.
 fn replicas_at(catalog: &Catalog, group: SiteId) -> BTreeMap<FragmentId, Replica> {
     let mut replicas = BTreeMap::new();
     for table in catalog.tables.values() {

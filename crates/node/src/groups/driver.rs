@@ -1,9 +1,14 @@
-//! What the tasks of a group's driver share, for one epoch: the protocol's machine, the batches, and what is known of the members.
+//! State shared by the tasks of a group's driver during one epoch: the protocol state machine, the batches and the
+//! status of the members.
 //!
-//! Entries wait in a queue until a voter has nothing else to store, and then go together as one batch.
+//! Entries are queued until a voter is idle, and are then logged together as one batch.
 //!
-//! Invariants: entries are logged in the order of the queue; batches stay in memory until they are committed; members apply no batch before the effects of
-//! it and of all earlier ones are in at the leader, so a follower shows nothing that the leader does not.
+//! Invariants:
+//!
+//! - Entries are logged in queue order.
+//! - Batches stay in memory until they are committed.
+//! - A member applies a batch only after the leader has locally committed it and all earlier batches, so a follower is
+//!   never ahead of the leader.
 
 use super::entry::{self, Batch, Entry, Header, Mark, Work};
 use super::epochs::Epochs;
@@ -23,20 +28,20 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Bytes of entries after which a batch is full.
+/// Size in bytes at which a batch is full.
 const BATCH: usize = 1 << 20;
-/// Bytes of committed batches that are kept in memory for members that lag.
+/// Maximum number of bytes of committed batches kept in memory for lagging members.
 const RECENT: u64 = 64 << 20;
-/// Batches that a member applies in no time.
+/// Number of batches that a member can apply in negligible time.
 const NEAR: Index = 512;
-/// What a batch is taken to cost a member beside its bytes.
+/// Fixed cost of a batch in bytes, added to its size.
 const OVERHEAD: u64 = 64;
 
-/// The driver.
+/// The driver of a replica group for one epoch.
 pub(super) struct Driver {
     pub(super) setup: Arc<Setup>,
     pub(super) epoch: Epoch,
-    /// It does nothing more.
+    /// Cancelled when the driver stops.
     pub(super) over: CancellationToken,
     pub(super) epochs: Arc<Epochs>,
     pub(super) rollbacks: RollbackDetector,
@@ -45,58 +50,58 @@ pub(super) struct Driver {
     marks: AtomicU64,
 }
 
-/// All that changes.
+/// The driver's mutable state.
 pub(super) struct State {
     pub(super) log: group::Driver,
     pub(super) members: BTreeMap<SiteId, Known>,
-    /// The member that leads, or is about to.
+    /// The current or incoming leader.
     pub(super) office: Option<Office>,
-    /// Transactions that the log has prepared and not ended, with the batch.
+    /// Unresolved prepared transactions in the log, with the index of their batch.
     pub(super) in_doubt: BTreeMap<PreparedName, (Index, Arc<Work>)>,
-    /// How many want no batch to be made for a moment.
+    /// Number of callers that have paused the creation of batches.
     pub(super) holds: usize,
     /// A member that has committed transactions which the log lacks.
     pub(super) conflict: Option<SiteId>,
-    /// The member that has promised a later epoch.
+    /// The member that has promised a later epoch, which fences this driver.
     pub(super) fenced_at: Option<String>,
     queue: VecDeque<Proposal>,
-    /// The last batches, each with the bytes of the log before it.
+    /// Recent batches, each with the byte offset at which it starts.
     recent: VecDeque<(u64, Batch)>,
-    /// Bytes of this epoch's batches.
+    /// Total bytes of this epoch's batches.
     written: u64,
-    /// Some batches, each with the bytes of the log up to it, by which the log is bounded.
+    /// A sample of batch indexes, each with the byte offset at which it ends. Used to bound the log size.
     milestones: VecDeque<(u64, Index)>,
     waiting: VecDeque<(Index, oneshot::Sender<Index>)>,
-    /// How many entries of each batch are not done with at the leader.
+    /// For each batch, the number of entries that the leader has not finished committing locally.
     unshown: BTreeMap<Index, usize>,
 }
 
-/// What is known of a member, beside its log.
+/// The driver's state for one member, apart from its log position.
 pub(super) struct Known {
     pub(super) member: Arc<Member>,
-    /// Ends when it ceases to follow the log.
+    /// Cancelled when the member stops following the log.
     pub(super) session: CancellationToken,
-    /// Its rows show the batches up to here.
+    /// Index of the last batch applied to the member's rows.
     pub(super) applied: Index,
-    /// Why it does not follow the log, or does not apply it.
+    /// The error that prevents the member from replicating or applying the log.
     pub(super) problem: Option<Error>,
-    /// When the last probe that it has answered was sent.
+    /// Time at which the last successful probe was sent.
     pub(super) heard: Option<Instant>,
     pub(super) latency: Option<Duration>,
     pub(super) up_since: Option<Instant>,
     pub(super) crashes: u32,
-    /// Its last known size limit of a statement.
+    /// The member's last known statement size limit.
     pub(super) statement_limit: Option<usize>,
 }
 
-/// The time of one member as the leader.
+/// One member's period as leader.
 #[derive(Clone)]
 pub(super) struct Office {
     pub(super) member: SiteId,
     pub(super) over: CancellationToken,
 }
 
-/// An entry that waits for its batch, or the wish for a batch.
+/// An entry waiting for its batch, or a request for a batch without an entry.
 pub(super) struct Proposal {
     entry: Option<Entry>,
     bytes: Vec<u8>,
@@ -104,7 +109,7 @@ pub(super) struct Proposal {
     committed: oneshot::Sender<Index>,
 }
 
-/// An entry that is committed. Members do not apply its batch before this is dropped.
+/// A committed entry. Members do not apply its batch until this is dropped.
 pub(super) struct Logged<'a> {
     driver: &'a Driver,
     pub(super) index: Index,
@@ -158,17 +163,17 @@ impl Driver {
         })
     }
 
-    /// The group's name.
+    /// Returns the group's name.
     pub(super) fn name(&self) -> &str {
         &self.setup.group.name
     }
 
-    /// Looks at the state.
+    /// Calls a function with read access to the state.
     pub(super) fn look<T>(&self, at: impl FnOnce(&State) -> T) -> T {
         at(&self.state.lock())
     }
 
-    /// Changes the state, and tells those who wait.
+    /// Modifies the state and wakes all waiters.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
         let outcome = change(&mut state);
@@ -181,7 +186,7 @@ impl Driver {
         outcome
     }
 
-    /// Waits until something is found in the state.
+    /// Waits until `find` returns a value for the state.
     pub(super) async fn until<T>(&self, mut find: impl FnMut(&State) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
@@ -192,10 +197,10 @@ impl Driver {
         }
     }
 
-    /// Waits until a member's rows show a batch.
+    /// Waits until a member has applied the batch at `index`.
     ///
     /// # Errors
-    /// Why they will not soon.
+    /// The error that prevents the member from applying it soon.
     pub(super) async fn applied(&self, member: SiteId, index: Index) -> Result<()> {
         let outcome = |state: &State| {
             let known = &state.members[&member];
@@ -211,26 +216,27 @@ impl Driver {
             .unwrap_or_else(|| Err(self.unavailable("its driver is restarting")))
     }
 
-    /// Raises the members' watermarks to what they have acknowledged by now, and returns them.
+    /// Raises the members' watermarks to their acknowledged positions and returns them.
     pub(super) fn update_watermarks(&self) -> Watermarks {
         self.look(|state| self.rollbacks.update(&state.log, state.members.keys().copied()))
     }
 
-    /// A mark that no other entry has.
+    /// Allocates a unique commit marker.
     pub(super) fn mark(&self) -> Mark {
         Mark { epoch: self.epoch, number: self.marks.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// Logs an entry, or only a batch behind all that were proposed before, unless `office` is over. Waits for as long as the driver lasts; the
-    /// caller must too.
+    /// Logs an entry, or an empty barrier if `entry` is `None`, after all earlier proposals. Waits until it is
+    /// committed or the driver stops. The caller must not cancel the wait.
     ///
     /// # Errors
-    /// `SerializationFailure`: the office is over; `StatementCompletionUnknown`: the driver is.
+    /// `SerializationFailure` if `leadership` is already cancelled, or `StatementCompletionUnknown` if the driver
+    /// stops.
     pub(super) async fn log(&self, office: &CancellationToken, entry: Option<Entry>) -> Result<Logged<'_>> {
         let bytes = entry.as_ref().map(|entry| entry::write(entry, vec![])).transpose()?.unwrap_or_default();
         let ((committed, index), defines) = (oneshot::channel(), entry.as_ref().is_some_and(Entry::defines));
         self.change(|state| {
-            // With the lock, so that the next leader's first batch comes behind it.
+            // Check under the lock, so that the next leader's first batch is ordered after this entry.
             if office.is_cancelled() {
                 return Err(self.leader_lost());
             }
@@ -239,46 +245,44 @@ impl Driver {
         })?;
         match self.over.run_until_cancelled(index).await {
             Some(Ok(index)) => Ok(Logged { driver: self, index }),
-            _ => Err(self.unknown("its driver has ended")),
+            _ => Err(self.unknown("its driver has stopped")),
         }
     }
 
-    /// Waits until a batch is committed that comes behind all that was proposed before.
+    /// Waits until a batch ordered after all earlier proposals is committed.
     pub(super) async fn barrier(self: &Arc<Self>) -> Result<Index> {
         let driver = self.clone();
         to_its_end(async move { Ok(driver.log(&driver.over, None).await?.index) }).await
     }
 
-    /// 08006
+    /// Returns the error for an unavailable group (08006).
     pub(super) fn unavailable(&self, why: impl std::fmt::Display) -> Error {
         unavailable(self.name(), why)
     }
 
-    /// 40001: nothing of the transaction is in the log.
+    /// Returns the error for a leader change (40001). Nothing of the transaction was logged.
     pub(super) fn leader_lost(&self) -> Error {
-        let message = format!(
-            "the member of replica group \"{}\" at which the transaction ran was lost or replaced",
-            self.name()
-        );
-        Error::new(ErrorKind::SerializationFailure, message).hint("Run the transaction again.")
+        let message =
+            format!("the member of replica group \"{}\" that ran the transaction was lost or replaced", self.name());
+        Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction.")
     }
 
-    /// 40003
+    /// Returns the error for an unknown commit outcome (40003).
     pub(super) fn unknown(&self, why: &str) -> Error {
-        let message = format!("the outcome of a commit at replica group \"{}\" is not known: {why}", self.name());
+        let message = format!("the outcome of a commit in replica group \"{}\" is unknown: {why}", self.name());
         Error::new(ErrorKind::StatementCompletionUnknown, message)
-            .hint("Look at its effects before running it again.")
+            .hint("Check whether the transaction took effect before retrying it.")
             .indeterminate()
     }
 }
 
-/// 08006
+/// Returns the error for an unavailable group (08006).
 pub(super) fn unavailable(group: &str, why: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::SiteUnavailable, format!("replica group \"{group}\" is unavailable: {why}"))
-        .hint("SELECT * FROM atoll.group_members shows what is wrong with which member.")
+        .hint("SELECT * FROM atoll.group_members shows the state of each member.")
 }
 
-/// Goes on whether or not anybody waits: what is logged has to be seen through.
+/// Runs `work` in its own task, so that a logged entry is processed to completion even if the caller is cancelled.
 pub(super) async fn to_its_end<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
     tokio::spawn(work).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
 }
@@ -297,37 +301,37 @@ impl Drop for Logged<'_> {
 }
 
 impl State {
-    /// What is known of one of the driver's members.
+    /// Returns the state of one of the driver's members.
     pub(super) fn known(&mut self, member: SiteId) -> &mut Known {
-        self.members.get_mut(&member).expect("a driver's members are fixed, and only they have tasks")
+        self.members.get_mut(&member).expect("a driver's members are fixed, and tasks run only for those members")
     }
 
-    /// The members of which something holds, by the protocol.
+    /// Returns the members whose protocol state satisfies `predicate`.
     pub(super) fn those(&self, holds: fn(&Progress) -> bool) -> impl Iterator<Item = &Known> {
         self.members.values().filter(move |known| self.log.progress(known.member.id()).is_some_and(holds))
     }
 
-    /// Returns true if the member answers, but its data is lost or stale and its rebuild has not started.
+    /// Returns true if the member responds, but its data is lost or stale and its rebuild has not started.
     pub(super) fn lacks_data(&self, member: SiteId) -> bool {
         self.log.progress(member).is_some_and(Progress::lacks_data)
     }
 
-    /// The member that leads, or is about to.
+    /// Returns the current or incoming leader.
     pub(super) fn leader(&self) -> Option<SiteId> {
         self.office.as_ref().filter(|office| !office.over.is_cancelled()).map(|office| office.member)
     }
 
-    /// The last batch that members may apply.
+    /// Returns the index of the last batch that members may apply.
     pub(super) fn shown(&self) -> Index {
         self.unshown.keys().next().map_or(Index::MAX, |index| index - 1).min(self.log.committed())
     }
 
-    /// Whether a member is to make a batch, now that it has nothing else to do.
+    /// Returns true if an idle member should start a new batch.
     pub(super) fn is_batch_due(&self, member: SiteId) -> bool {
         !self.queue.is_empty() && self.holds == 0 && self.log.progress(member).is_some_and(Progress::votes)
     }
 
-    /// Makes a batch of what waits.
+    /// Creates a batch from the queued proposals.
     pub(super) fn cut(&mut self, max_log: u64) -> Result<()> {
         let (mut count, mut bytes) = (0, 0);
         for (at, proposal) in self.queue.iter().enumerate() {
@@ -355,7 +359,7 @@ impl State {
         Ok(())
     }
 
-    /// Takes note of an entry of the log.
+    /// Updates the set of in-doubt transactions for a log entry.
     pub(super) fn note(&mut self, index: Index, entry: &Entry) {
         match entry {
             Entry::Prepare(name, work) => drop(self.in_doubt.insert(name.clone(), (index, work.clone()))),
@@ -368,7 +372,7 @@ impl State {
         if self.milestones.back().is_none_or(|(bytes, _)| self.written - bytes > max_log / 16) {
             self.milestones.push_back((self.written, last));
         }
-        // One that is being built would be left behind again and again.
+        // Do not expire the log while a member is being rebuilt, or it would fall behind repeatedly.
         let is_being_built = |p: &Progress| p.is_rebuilding() || p.follows() && p.standing == Standing::Learner;
         let waits = self.those(is_being_built).next().is_some();
         while let Some((_, index)) = self.milestones.pop_front_if(|(bytes, _)| self.written - *bytes > max_log) {
@@ -378,7 +382,8 @@ impl State {
         }
     }
 
-    /// Batches from `first` on, up to `last` and about a [`PORTION`], if the first one is in memory.
+    /// Returns the batches from `first` to `last`, limited to about [`MAX_TRANSFER_BYTES`] bytes. Returns `None` if `first` is not
+    /// in memory.
     pub(super) fn recent(&self, first: Index, last: Index) -> Option<Vec<Batch>> {
         let mut bytes = 0;
         let fits = |batch: &&Batch| {
@@ -394,7 +399,8 @@ impl State {
         (place < self.recent.len()).then_some(place)
     }
 
-    /// By how many batches a member's rows are behind those of the best voter; 0 where that is little.
+    /// Returns the number of batches by which a member lags behind the most advanced voter, or 0 if the lag is
+    /// negligible.
     pub(super) fn lag(&self, known: &Known) -> Index {
         let voters = self.those(Progress::votes).filter(|other| other.problem.is_none());
         let Some(best) = voters.max_by_key(|other| other.applied) else { return 0 };
@@ -403,18 +409,18 @@ impl State {
         if batches <= NEAR && bytes <= BATCH as u64 { 0 } else { batches }
     }
 
-    /// Bytes in memory that a member has yet to apply.
+    /// Returns the number of bytes in memory that a member has not applied yet.
     pub(super) fn backlog(&self, known: &Known) -> u64 {
         let first = self.recent.front().map_or(0, |(_, batch)| batch.index);
         let next = self.place(first.max(known.applied + 1));
         next.map_or(0, |place| self.written - self.recent[place].0)
     }
 
-    /// Answers for what is committed, and forgets batches that nobody is about to need.
+    /// Notifies the proposers of committed batches, and evicts batches that are no longer needed in memory.
     fn settle(&mut self) {
         let committed = self.log.committed();
         while let Some((index, waiter)) = self.waiting.pop_front_if(|(index, _)| *index <= committed) {
-            // Whoever has proposed waits for as long as the driver lasts.
+            // The proposer waits for as long as the driver runs, so a failed send can be ignored.
             let _ = waiter.send(index);
         }
         let applied = self.those(Progress::follows).map(|known| known.applied).min().unwrap_or(0);
@@ -427,7 +433,7 @@ impl State {
 }
 
 impl Known {
-    /// Whether it has answered a probe of late, and nothing is known against it.
+    /// Returns true if the member has recently responded to a probe and has no known problem.
     pub(super) fn is_well(&self, patience: Duration) -> bool {
         let is_heard = self.heard.is_some_and(|sent| sent.elapsed() < patience + 2 * self.latency.unwrap_or_default());
         is_heard && self.problem.is_none() && !self.member.site.is_down()

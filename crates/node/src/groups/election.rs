@@ -1,9 +1,10 @@
-//! Chooses the leader, and has it take office.
+//! Elects and installs a group's leader.
 //!
-//! The driver decides that alone: which member leads changes nothing about the log. A nominee serves when it has applied a batch that comes behind all that
-//! earlier leaders have proposed, which also shows that it is there; and when it has done again, and holds, what is prepared.
+//! The driver decides alone, because the choice of leader does not affect the log. A nominee starts serving after two
+//! steps. First it applies a batch ordered after all proposals of earlier leaders, which also proves that it is
+//! reachable. Then it replays the prepared transactions and reacquires their locks.
 //!
-//! Invariant: one member at a time is in office, and it shows all that is committed.
+//! Invariant: at most one member is the leader at a time, and it has applied all committed entries.
 
 use super::apply::abort_left;
 use super::definitions;
@@ -24,24 +25,24 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Before the next nominee, after one that could not take office.
+/// Delay before trying the next nominee after one has failed.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The same after a nominee whose session or driver is ending. Without a pause, the loop would never yield to the task
-/// that records that end.
+/// Delay after a nominee whose session or driver is ending. Without it, the loop would never yield to the task that
+/// records that end.
 const SHORT_PAUSE: Duration = Duration::from_millis(1);
-/// How long open transactions have to end when a leader hands over.
+/// Time that open transactions have to finish during a leadership transfer.
 const DRAIN: Duration = Duration::from_millis(500);
-/// By how many hundredths another member must be quicker for `seer` to replace the leader.
+/// Percentage by which another member must be faster for the `seer` policy to replace the leader.
 const MARGIN: u32 = 20;
 
-/// Has the group have a leader, for as long as the driver lasts. `reconcile`: a loss was accepted, so the members'
-/// tables must first be changed to match the catalog.
+/// Elects a new leader whenever the group has none, for as long as the driver runs. `reconcile` is true if data loss
+/// was accepted, in which case the members' tables are first changed to match the catalog.
 pub(super) async fn run(group: Arc<Supervised>, driver: Arc<Driver>, reconcile: bool) -> Result<()> {
     let setup = &driver.setup;
     let before = recover(&driver).await?;
     let local = setup.members.iter().copied().find(|member| setup.is_local(*member) && setup.is_in_cluster());
     let mut favourite = local.or(before).or(setup.members.first().copied());
-    // Members are sealed side by side: the favourite may be a moment behind.
+    // Members are sealed concurrently, so give the preferred member a moment to respond.
     let is_there = |state: &State| {
         favourite
             .is_none_or(|member| state.members.get(&member).is_none_or(|k| k.heard.is_some() || k.problem.is_some()))
@@ -72,7 +73,7 @@ pub(super) async fn run(group: Arc<Supervised>, driver: Arc<Driver>, reconcile: 
                     }
                     is_consistent = true;
                 }
-                tracing::info!(group = driver.name(), leader = tenure.0.member.name, "a member leads");
+                tracing::info!(group = driver.name(), leader = tenure.0.member.name, "elected a leader");
                 setup.seat.take(leader);
                 (favourite, passed) = (Some(nominee), BTreeSet::new());
                 tokio::select! {
@@ -85,7 +86,7 @@ pub(super) async fn run(group: Arc<Supervised>, driver: Arc<Driver>, reconcile: 
                 }
             }
             Err(error) => {
-                tracing::debug!(group = driver.name(), member = tenure.0.member.name, %error, "a nominee does not take office");
+                tracing::debug!(group = driver.name(), member = tenure.0.member.name, %error, "could not install nominee as leader");
                 passed.insert(nominee);
                 sleep(if tenure.0.over.is_cancelled() { SHORT_PAUSE } else { PAUSE }).await;
             }
@@ -93,7 +94,7 @@ pub(super) async fn run(group: Arc<Supervised>, driver: Arc<Driver>, reconcile: 
     }
 }
 
-/// A member's time in office, which ends with this.
+/// Ends a member's leadership on drop.
 struct Tenure(Place, Option<Arc<Leader>>);
 
 impl Drop for Tenure {
@@ -106,7 +107,7 @@ impl Drop for Tenure {
     }
 }
 
-/// Lets transactions end that are open at a leader, and begins none.
+/// Stops new transactions on a leader and waits briefly for the open ones to finish.
 pub(super) async fn drain(place: &Place) {
     place.driver.setup.seat.vacate(place);
     let began = Instant::now();
@@ -115,7 +116,7 @@ pub(super) async fn drain(place: &Place) {
     }
 }
 
-/// Reads from the adopted log what is in doubt. The answer is who has led last.
+/// Reads the in-doubt transactions from the adopted log, and returns the last leader.
 async fn recover(driver: &Driver) -> Result<Option<SiteId>> {
     let adopted = |state: &State| {
         let from = state.log.adopted_from()?;
@@ -137,7 +138,8 @@ async fn recover(driver: &Driver) -> Result<Option<SiteId>> {
     Ok(header.leader)
 }
 
-/// Who is to lead: the favourite, or else whom the group's policy names. Those that were passed over come last.
+/// Returns the next leader: the preferred member if it is eligible, or else the choice of the group's policy. Members
+/// that have already failed come last.
 fn nominee(driver: &Driver, state: &State, favourite: Option<SiteId>, passed: &BTreeSet<SiteId>) -> Option<SiteId> {
     let patience = driver.setup.options.patience;
     let is_fit = |member: &SiteId| {
@@ -149,7 +151,7 @@ fn nominee(driver: &Driver, state: &State, favourite: Option<SiteId>, passed: &B
     favourite.or_else(|| by_policy(passed)).or_else(|| by_policy(&BTreeSet::new()))
 }
 
-/// Asks a policy. The answer has the score of each member.
+/// Evaluates an election policy. Returns the nominee and each member's score.
 fn nominate(
     driver: &Driver,
     state: &State,
@@ -158,7 +160,7 @@ fn nominate(
     passed: &BTreeSet<SiteId>,
 ) -> (Option<SiteId>, Vec<(String, String)>) {
     let known = driver.setup.listed(state);
-    // Policies tell candidates by numbers: their places in the list.
+    // Policies identify candidates by number, so use their positions in the list.
     let number = |member: &SiteId| known.iter().position(|k| k.member.id() == *member).map(|at| NodeId(at as u16 + 1));
     let furthest = known.iter().map(|known| known.applied).max().unwrap_or(0);
     let candidate = |(known, number): (&&Known, u16)| {
@@ -179,7 +181,7 @@ fn nominate(
         candidates: &known.iter().zip(1..).map(candidate).collect::<Vec<_>>(),
         sitting: sitting.as_ref().and_then(number),
         without: &passed.iter().filter_map(number).collect(),
-        // The log goes from the driver to all, whoever leads: only the leader's own delay depends on who that is.
+        // The driver replicates the log whichever member leads, so the choice affects only the leader's own latency.
         quorum: 1,
         random: rand::random(),
         timeouts: (Duration::from_millis(150), Duration::from_millis(300)),
@@ -221,7 +223,7 @@ async fn take_office(place: &Place) -> Result<Leader> {
     Ok(leader)
 }
 
-/// Finds out who should lead, and has that member do so.
+/// Runs an election and transfers leadership to the winner.
 pub(super) async fn elect(
     leader: &Leader,
     policy: Option<&str>,
@@ -230,7 +232,7 @@ pub(super) async fn elect(
     let Place { driver, member, over, .. } = &leader.place;
     let unknown = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
     let policy = policy.map(str::parse::<Policy>).transpose().map_err(unknown)?.unwrap_or(driver.setup.policy);
-    // By `raft` a leader would stay for good: whoever asks wants an election.
+    // The `raft` policy would always keep the current leader, but the caller has asked for an election.
     let sitting = (policy != Policy::Raft).then(|| member.id());
     let (nominee, candidates) = driver.look(|state| nominate(driver, state, policy, sitting, &BTreeSet::new()));
     let has_quorum = driver.look(|state| state.log.has_quorum());
@@ -240,7 +242,7 @@ pub(super) async fn elect(
         wanted.send_replace(Some(nominee));
         over.cancelled().await;
     }
-    let now = driver.setup.seat.leader().await.ok_or_else(|| driver.unavailable("no member has taken office"))?;
+    let now = driver.setup.seat.leader().await.ok_or_else(|| driver.unavailable("no leader was elected"))?;
     let (before, leader) = (Some(member.name.clone()), now.place.member.name.clone());
     Ok(GroupElection { policy: policy.to_string(), before, leader, candidates })
 }

@@ -1,8 +1,10 @@
-//! What is in a group's log.
+//! The format of a group's log.
 //!
-//! A batch is its format, a [`Header`] and entries, written by `postcard`: so what an enum's variants are is the format.
+//! A batch consists of a format byte, a [`Header`] and entries, encoded with `postcard`. The order of enum variants is
+//! therefore part of the format.
 //!
-//! Invariant: a [`Entry::Commit`] holds all that it does, also where that was prepared before, so applying it needs no other batch.
+//! Invariant: an [`Entry::Commit`] contains all of its operations, even if it was prepared earlier, so applying it
+//! needs no other batch.
 
 use super::footprint::Footprint;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table, Value};
@@ -13,41 +15,42 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The version of all that members store.
+/// Format version of everything that members store.
 const FORMAT: u8 = 1;
 
-/// What a batch begins with.
+/// The header of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Header {
-    /// In which it was first written.
+    /// The epoch in which the batch was first written.
     pub(super) epoch: Epoch,
-    /// The member that led then, or was about to.
+    /// The current or incoming leader at that time.
     pub(super) leader: Option<SiteId>,
-    /// No transaction that is in doubt after this batch was prepared up to that one.
+    /// Every transaction that is still in doubt after this batch was prepared after this index.
     pub(super) checkpoint: Index,
-    /// Its only entry changes definitions, which some servers do outside of transactions.
+    /// True if the batch's only entry contains DDL, which some servers run outside transactions.
     pub(super) defines: bool,
 }
 
-/// A row that a transaction writes at the leader before it is logged: it is there if and only if the transaction's effect is.
+/// A commit marker: a row that a transaction writes on the leader before it is logged. The row exists if and only if
+/// the transaction has committed there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Mark {
     pub(super) epoch: Epoch,
     pub(super) number: u64,
 }
 
-/// What happens to one transaction.
+/// A state change of one transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Entry {
-    /// It commits. The member `at` has run it.
+    /// Commits a transaction that ran on member `at`.
     Commit { mark: Mark, at: SiteId, ops: Arc<Vec<Op>>, resolves: Option<PreparedName> },
-    /// It is prepared.
+    /// Prepares a transaction.
     Prepare(PreparedName, Arc<Work>),
-    /// It was prepared, and is rolled back.
+    /// Rolls back a prepared transaction.
     Abort(PreparedName),
 }
 
-/// What a transaction has done, as far as another leader has to do it again.
+/// The operations and locks that a new leader needs to recreate a transaction.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Work {
     pub(super) ops: Arc<Vec<Op>>,
@@ -55,12 +58,12 @@ pub(super) struct Work {
     pub(super) footprint: Footprint,
 }
 
-/// A change of a copy.
+/// A change to a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Op {
-    /// By the definition that the fragment was given last.
+    /// Row changes, in the layout of the fragment's latest definition.
     Write(FragmentId, Vec<Image>),
-    /// The table as catalogs are stored.
+    /// A table definition, in the catalog's storage format.
     Define {
         fragment: FragmentId,
         table: String,
@@ -71,18 +74,18 @@ pub(super) enum Op {
     Purge(FragmentId),
 }
 
-/// What becomes of a key.
+/// The change to one key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Image {
-    /// It had no row.
+    /// A new row for a key that had none.
     Insert(Row),
-    /// It had another one.
+    /// A row that replaces the key's existing row.
     Replace(Row),
-    /// It had one.
+    /// The key of an existing row to delete.
     Delete(Vec<Value>),
 }
 
-/// Locks that a transaction has asked for.
+/// A lock that a transaction has acquired.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Lock {
     Rows(FragmentId, Vec<Vec<Value>>, LockMode),
@@ -90,14 +93,15 @@ pub(super) enum Lock {
 }
 
 impl Entry {
-    /// Whether it changes definitions when it is applied.
+    /// Returns true if applying the entry runs DDL.
     pub(super) fn defines(&self) -> bool {
         matches!(self, Entry::Commit { ops, .. } if ops.iter().any(|op| !matches!(op, Op::Write(..))))
     }
 }
 
 impl Image {
-    /// What changes make of their keys: first those that are given up, as another row of the same call may take one.
+    /// Converts row changes to images. Deletions come first, because another row in the same call may reuse a freed
+    /// key.
     pub(super) fn of(table: &Table, changes: &[RowChange]) -> Vec<Image> {
         let key = table.key_positions();
         let deleted = |row: &Row| Image::Delete(key.iter().map(|at| row[*at].clone()).collect());
@@ -119,14 +123,14 @@ impl Image {
         gone
     }
 
-    /// Its bytes in memory.
+    /// Returns the size in memory, in bytes.
     pub(super) fn size(&self) -> usize {
         let (Image::Insert(values) | Image::Replace(values) | Image::Delete(values)) = self;
         values.iter().map(Value::size).sum()
     }
 }
 
-/// A batch as it is stored.
+/// A batch in its stored form.
 #[derive(Clone, Debug)]
 pub(super) struct Batch {
     pub(super) index: Index,
@@ -134,7 +138,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// A batch of entries that were [written](write) before.
+    /// Builds a batch from entries that were already encoded with [`encode_into`].
     pub(super) fn new<'a>(index: Index, header: &Header, entries: impl Iterator<Item = &'a [u8]>) -> Result<Batch> {
         let mut body = encode(header)?;
         entries.for_each(|entry| body.extend_from_slice(entry));
@@ -157,17 +161,17 @@ impl Batch {
     }
 }
 
-/// Adds a value to bytes.
+/// Appends the encoding of `value` to `to`.
 pub(super) fn write(value: &impl Serialize, to: Vec<u8>) -> Result<Vec<u8>> {
-    postcard::to_extend(value, to).map_err(|error| Error::internal(format!("an entry cannot be written: {error}")))
+    postcard::to_extend(value, to).map_err(|error| Error::internal(format!("could not encode log entry: {error}")))
 }
 
-/// A value as members store it.
+/// Encodes a value for storage on a member.
 pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
     write(value, vec![FORMAT])
 }
 
-/// A value that a member has stored.
+/// Decodes a value stored on a member.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     Ok(take(versioned(bytes)?)?.0)
 }
@@ -176,7 +180,7 @@ fn versioned(bytes: &[u8]) -> Result<&[u8]> {
     match bytes.split_first() {
         Some((&FORMAT, rest)) => Ok(rest),
         Some((format, _)) => Err(Error::unsupported(format!(
-            "the log of a replica group has format {format}, this version of Atoll reads format {FORMAT}"
+            "the log of a replica group has format {format}, but this version of Atoll supports only format {FORMAT}"
         ))
         .hint("Start the version of Atoll that wrote it, or a newer one.")),
         None => Err(damaged("a record is empty")),
@@ -187,16 +191,16 @@ fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8])> {
     postcard::take_from_bytes(bytes).map_err(damaged)
 }
 
-/// What a member has is not what was written there.
+/// Returns the error for member data that is inconsistent with the log.
 pub(super) fn damaged(why: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::DataCorrupted, format!("a member's copy does not fit the log: {why}"))
+    Error::new(ErrorKind::DataCorrupted, format!("a member's data is inconsistent with the log: {why}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Members keep these bytes: variants are added behind the others, and none changes.
+    /// Members store these bytes. New variants must be appended, and existing ones must not change.
     #[test]
     fn what_was_once_logged_is_logged_in_the_same_way() -> Result<()> {
         let (fragment, name) = (FragmentId(300), PreparedName::new("atoll_1")?);

@@ -1,10 +1,10 @@
 //! Assigns epochs to the drivers of a group.
 //!
-//! The upper half of an epoch is the node's run number. A restored data directory repeats run numbers, so the lower
-//! half starts at a random value, and a process skips past the epochs that it finds at members when it starts.
+//! The upper half of an epoch is the node's incarnation number. A restored data directory repeats incarnation numbers,
+//! so the lower half starts at a random value, and a starting process skips past the epochs that it finds on members.
 //!
-//! Invariants: epochs increase. A process that is fenced at a member it had sealed never overtakes the other driver,
-//! because the two would keep fencing each other.
+//! Invariants: epochs increase. A process that is fenced on a member that it had sealed never overtakes the other
+//! driver, because the two would keep fencing each other.
 
 use atoll_model::SiteId;
 use atoll_protocol::group::Epoch;
@@ -31,7 +31,8 @@ impl Epochs {
         self.sealed.lock().insert(member);
     }
 
-    /// Makes the next epoch greater than the one that `member` promised, unless the member was taken from this process.
+    /// Makes the next epoch greater than the one that `member` promised, unless this process had already sealed that
+    /// member.
     pub(super) fn overtake(&self, member: SiteId, promised: Epoch) {
         let was_sealed = self.sealed.lock().contains(&member);
         let mut last = self.last.lock();
@@ -41,7 +42,7 @@ impl Epochs {
     }
 }
 
-/// A random epoch of a run, with room for three billion more.
+/// Returns a random first epoch for an incarnation, leaving room for three billion more.
 fn start_of(run: u64) -> Epoch {
     (run << 32) | u64::from(rand::random::<u32>() >> 2)
 }

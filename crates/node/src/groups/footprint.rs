@@ -1,11 +1,14 @@
-//! Keeps commits apart whose locks would have kept them apart.
+//! Serializes conflicting commits, even if their locks are lost.
 //!
-//! The leader may lose a transaction's connection, and with it its locks, at any moment. Another transaction could then read the row that the first one has
-//! logged a new image of, and log an image of its own that knows nothing of that. So a commit first *enters* with the hashes of all that it has locked, and
-//! stays until its effect is in, or the leader is deposed; and it then writes its mark, which fails unless it still has its locks.
+//! The leader can lose a transaction's connection, and with it the locks, at any time. Another transaction could then
+//! read a row for which the first has logged a new image, and log an image that overwrites that change. To prevent
+//! this, a commit first registers the hashes of everything that it has locked. It stays registered until it has
+//! committed on the leader or the leader is deposed. After registering, it writes its commit marker, which fails if the
+//! locks were lost.
 //!
-//! Invariant: of two commits whose footprints conflict, the second writes its mark after the first has left. With locks that are intact that costs no wait
-//! but for an answer that is on its way; and equal hashes of different values make one wait, never fail.
+//! Invariant: if the footprints of two commits conflict, the second writes its marker after the first has unregistered.
+//! With intact locks, the only added wait is for a response that is already in transit. A hash collision causes a wait,
+//! never a failure.
 
 use atoll_model::{FragmentId, IndexId, Row, Table, Value, hash_values};
 use atoll_ports::site::{LockMode, RowChange};
@@ -15,17 +18,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// What a transaction has locked.
+/// The hashes and modes of a transaction's locks.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Footprint(Vec<(u64, LockMode)>);
 
 impl Footprint {
-    /// A fragment as a whole: shared by those who write rows, exclusive for a change of its definition.
+    /// Adds a lock on a whole fragment: shared for row writes, exclusive for DDL.
     pub(super) fn add_fragment(&mut self, fragment: FragmentId, mode: LockMode) {
         self.0.push((hash_values(&[&Value::Int8(fragment.0.into())]), mode));
     }
 
-    /// Values of the key or of a unique index, in whichever fragment.
+    /// Adds a lock on a value of the primary key or a unique index, independent of the fragment.
     pub(super) fn add<'a>(
         &mut self,
         table: &Table,
@@ -39,7 +42,7 @@ impl Footprint {
         self.0.push((hash_values(&all), mode));
     }
 
-    /// The keys that changes touch, and the unique values that they bring or take away.
+    /// Adds the keys that `changes` affects, and the unique values that it inserts or removes.
     pub(super) fn add_changes(&mut self, table: &Table, changes: &[RowChange]) {
         let positions = |columns: &[_]| columns.iter().filter_map(|column| table.position(*column)).collect::<Vec<_>>();
         let unique = table.indexes.iter().filter(|index| index.unique).map(|index| (Some(index.id), &index.columns));
@@ -70,19 +73,19 @@ impl Footprint {
     }
 }
 
-/// The footprints of commits that are under way at a leader.
+/// The footprints of the commits in flight on a leader.
 #[derive(Default)]
 pub(super) struct InFlight {
-    /// How many share each hash, and how many have it for themselves: a commit may name one more than once.
+    /// The number of shared and exclusive holders of each hash. A commit may list a hash more than once.
     holders: Mutex<HashMap<u64, [u32; 2]>>,
     left: Notify,
 }
 
-/// A commit that has entered, until this is dropped.
+/// Keeps a commit's footprint registered until it is dropped.
 pub(super) struct Flight(Arc<InFlight>, Footprint);
 
 impl InFlight {
-    /// Waits until no commit with a conflicting footprint is under way.
+    /// Waits until no conflicting commit is in flight, and registers `footprint`.
     pub(super) async fn enter(self: &Arc<Self>, footprint: Footprint) -> Flight {
         loop {
             let left = self.left.notified();

@@ -1,6 +1,7 @@
-//! Makes sure that a group could serve as it is about to be defined.
+//! Validates a new or changed group definition before it is committed.
 //!
-//! Invariant: nothing is left at a member by looking at it, but for the tables that Atoll has at every server that it writes to.
+//! Invariant: the checks leave nothing on a member, except the tables that Atoll keeps on every server that it writes
+//! to.
 
 use super::MemberSites;
 use super::check::PATIENCE;
@@ -15,21 +16,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::timeout;
 
-/// A group in a catalog that is not committed yet.
+/// A group definition in an uncommitted catalog.
 pub(crate) struct Draft<'a> {
     pub(crate) sites: &'a dyn MemberSites,
     pub(crate) cluster: ClusterId,
     pub(crate) catalog: &'a Catalog,
     pub(crate) group: &'a Definition,
-    /// All copies that sites have, also those that are yet to be purged.
+    /// All replicas that exist on sites, including those waiting to be purged.
     pub(crate) kept: BTreeSet<Purge>,
 }
 
 impl Draft<'_> {
-    /// Makes sure that the next driver can begin by the rule in force.
+    /// Checks that enough members are reachable for the next driver to start under the current quorum rule.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`.
+    /// `NotInPrerequisiteState` if too few members respond.
     pub(crate) async fn check_quorum(&self, rule: &Rule) -> Result<()> {
         let members = self.open(&rule.members)?;
         let answers = join_all(members.iter().map(|member| timeout(PATIENCE, member.store.exists()))).await;
@@ -38,14 +39,16 @@ impl Draft<'_> {
         if there >= needed {
             return Ok(());
         }
-        let message = format!("replica group \"{group}\" changes when {needed} of its members answer, and {there} do");
-        Err(Error::new(ErrorKind::NotInPrerequisiteState, message).hint("Bring members back first."))
+        let message = format!(
+            "changing replica group \"{group}\" requires {needed} reachable members, but only {there} responded"
+        );
+        Err(Error::new(ErrorKind::NotInPrerequisiteState, message).hint("Start the unavailable members first."))
     }
 
-    /// Looks at sites that are to become members, and that no driver of the group uses.
+    /// Checks sites that are about to become members and that the group's driver does not use yet.
     ///
     /// # Errors
-    /// What is wrong with which of them.
+    /// The first problem found with one of the sites.
     pub(crate) async fn check_new(&self, members: &BTreeSet<SiteId>) -> Result<()> {
         let members = self.open(members)?;
         try_join_all(members.iter().map(|member| member.site.check_member())).await?;
@@ -55,20 +58,23 @@ impl Draft<'_> {
             blank.extend((!has_log).then_some(&**member));
         }
         let tried = try_logs(&blank).await;
-        // Some servers keep the table of a transaction that is rolled back. If it stays, the next one of that name takes its place.
+        // Some servers keep a table that a rolled-back transaction created. If this purge fails, the next table with
+        // that name replaces it.
         join_all(blank.iter().map(|member| member.store.purge())).await;
         tried
     }
 
     fn open(&self, members: &BTreeSet<SiteId>) -> Result<Vec<Arc<Member>>> {
         let open = |id: &SiteId| {
-            let site = self.catalog.sites.get(id).ok_or_else(|| Error::internal(format!("there is no site {id}")))?;
+            let site =
+                self.catalog.sites.get(id).ok_or_else(|| Error::internal(format!("site {id} does not exist")))?;
             Member::open(self.cluster, self.group, site, |site| self.sites.open_member(site))
         };
         members.iter().map(open).collect()
     }
 
-    /// Makes sure that the member can have the group's copies, and has none of them for somebody else. The answer is whether it has a log of the group.
+    /// Checks that the member can store the group's replicas and does not already store any of them for another site.
+    /// Returns true if it has a log for the group.
     async fn check_copies(&self, member: &Member) -> Result<bool> {
         let (catalog, group) = (self.catalog, self.group.id);
         let is_other = |site: &SiteId| *site != group && catalog.stored_at(*site).contains(&member.id());
@@ -76,13 +82,16 @@ impl Draft<'_> {
             self.kept.iter().filter(|(site, _)| *site == group).map(|(_, f)| *f).collect();
         let has_log = member.store.exists().await?;
         if has_log {
-            // It was a member before, and will be emptied of what it had then.
+            // A former member is emptied of the fragments that it stored for the group.
             own.extend(member.store.definitions(&*member.store.read().await?).await?.into_iter().map(|(f, _)| f));
         }
-        // A site keeps a fragment under its id, for whomever.
+        // A site stores a fragment under its ID, whichever group it belongs to.
         if self.kept.iter().any(|(site, fragment)| own.contains(fragment) && is_other(site)) {
-            let error = Error::new(ErrorKind::ObjectInUse, "it has another copy of one of the group's fragments");
-            return Err(error.hint("If that was moved or dropped, try again when older transactions have ended."));
+            let error = Error::new(
+                ErrorKind::ObjectInUse,
+                "site already stores another replica of one of the group's fragments",
+            );
+            return Err(error.hint("If that replica was moved or dropped, retry after older transactions have ended."));
         }
         let all = catalog.tables.values().flat_map(|table| table.fragments.iter().map(move |f| (table, f)));
         let all: Vec<_> = all.filter(|(_, fragment)| !fragment.adopted.is_empty()).collect();
@@ -90,7 +99,7 @@ impl Draft<'_> {
             let Some(name) = fragment.adopted.get(&group) else { continue };
             if all.iter().any(|(_, other)| other.adopted.iter().any(|(site, theirs)| theirs == name && is_other(site)))
             {
-                return Err(Error::new(ErrorKind::ObjectInUse, format!("its table {name} is adopted already")));
+                return Err(Error::new(ErrorKind::ObjectInUse, format!("table {name} is already adopted")));
             }
             member
                 .inspect(&member.copy(&Replica { site: group, fragment: fragment.id, table: Arc::clone(table) }))
@@ -100,7 +109,8 @@ impl Draft<'_> {
     }
 }
 
-/// Makes a log at each member while the transactions at the others are open, so two that are the same database meet. None is committed.
+/// Creates a log on each member without committing. All transactions stay open, so two members that are the same
+/// database conflict.
 async fn try_logs(members: &[&Member]) -> Result<()> {
     let mut open = vec![];
     for member in members {

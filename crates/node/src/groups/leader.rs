@@ -1,7 +1,7 @@
-//! The leader: a member for as long as transactions run there, and what they have under way.
+//! A group's leader and the transactions that run on it.
 //!
-//! Invariant: when a leader is over, nothing that was begun there is read or logged any more, and its branches are rolled back: they would keep the
-//! member from applying the log.
+//! Invariant: once a leadership ends, none of its transactions can read or log anything. Its branches are rolled back,
+//! because they would block the member from applying the log.
 
 use super::commit::Staged;
 use super::driver::Driver;
@@ -19,30 +19,30 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// For how long a group without a leader has those who need one wait. After that they are refused at once.
+/// Time for which callers wait while a group has no leader. After that they fail immediately.
 const VACANCY: Duration = Duration::from_secs(10);
 
-/// How often it is looked whether a leader's member is back.
+/// Interval between checks for whether the leader's site is reachable again.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// How often a leader looks for prepared branches that are nobody's.
+/// Interval between scans for orphaned prepared branches.
 const SWEEP: Duration = Duration::from_secs(5);
 
-/// A prepared transaction. Whoever prepares or ends it has the lock.
+/// A prepared transaction. The lock is held while it is being prepared or finished.
 pub(super) type Slot = Arc<tokio::sync::Mutex<Option<Staged>>>;
 
-/// A leader.
+/// The member that currently runs a group's transactions.
 pub(super) struct Leader {
     pub(super) place: Place,
-    /// When it began to serve, in microseconds since 1970.
+    /// Time at which the leader started serving, in microseconds since the Unix epoch.
     pub(super) since: i64,
     pub(super) in_flight: Arc<InFlight>,
     pub(super) prepared: Mutex<HashMap<PreparedName, Slot>>,
-    /// Those among them that an earlier leader has prepared.
+    /// The prepared transactions that were inherited from an earlier leader.
     pub(super) inherited: Vec<PreparedName>,
 }
 
-/// A member at which branches are open, for a time.
+/// A handle for running branches on a member, valid until the member loses its role.
 #[derive(Clone)]
 pub(super) struct Place {
     pub(super) driver: Arc<Driver>,
@@ -55,11 +55,11 @@ pub(super) struct Place {
 struct Branches {
     numbers: AtomicU64,
     open: Mutex<HashMap<u64, Arc<dyn Branch>>>,
-    /// Under which some of them are prepared at the member, or about to be.
+    /// Names under which branches are prepared, or about to be prepared, on the member.
     names: Mutex<HashSet<PreparedName>>,
 }
 
-/// A branch at a member, which is rolled back when this is dropped.
+/// A branch on a member that is rolled back on drop.
 pub(super) struct Open {
     branch: Arc<dyn Branch>,
     among: Arc<Branches>,
@@ -73,7 +73,8 @@ impl Place {
 
     /// Begins a branch.
     pub(super) async fn begin(&self, options: BranchOptions) -> Result<Open> {
-        // The log has an effect that a crash undoes. But of a server that restarts, the driver might not notice that before the next read.
+        // The log restores a commit that a crash undoes. A remote server must still commit synchronously, because the
+        // driver might not notice its restart before the next read.
         let synchronous_commit = !self.driver.setup.is_local(self.member.id());
         let branch = self.ask(self.member.site.begin(BranchOptions { synchronous_commit, ..options })).await?;
         let number = self.open.numbers.fetch_add(1, Ordering::Relaxed);
@@ -82,12 +83,13 @@ impl Place {
         self.check(Ok(open))
     }
 
-    /// Waits for the member's answer, which holds only while this lasts.
+    /// Awaits a call to the member. Fails if the member loses its role before the call returns.
     pub(super) async fn ask<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
         self.check(self.over.run_until_cancelled(answer).await.unwrap_or_else(|| Err(self.driver.leader_lost())))
     }
 
-    /// An answer of the member, unless this is over. The loss of a member is none of the group.
+    /// Returns `result`, unless the member has lost its role. An unavailable member is reported as a leader change,
+    /// because the group may still be available.
     pub(super) fn check<T>(&self, answer: Result<T>) -> Result<T> {
         match answer {
             _ if self.over.is_cancelled() => Err(self.driver.leader_lost()),
@@ -99,7 +101,7 @@ impl Place {
         }
     }
 
-    /// Says whether a branch is prepared at the member under a name, or about to be.
+    /// Registers or unregisters the name of a branch that is prepared, or about to be prepared, on the member.
     pub(super) fn claim(&self, name: &PreparedName, is_claimed: bool) {
         let mut names = self.open.names.lock();
         if is_claimed {
@@ -109,12 +111,13 @@ impl Place {
         };
     }
 
-    /// Rolls back, now and then, what is prepared at the member and nobody's: a prepare may land after it was given up. It does not end.
+    /// Periodically rolls back orphaned prepared branches on the member. A prepare can complete after its caller has
+    /// abandoned it. Never returns.
     pub(super) async fn abort_orphans(&self) {
         let (site, prefix) = (&self.member.site, self.member.prefix());
         loop {
             sleep(SWEEP).await;
-            // What fails is tried again, and a member that is lost is found by its probe.
+            // Failures are retried in the next round, and the probe detects a failed member.
             let mut names = site.in_doubt().await.unwrap_or_default();
             names.retain(|name| name.as_str().starts_with(&prefix) && !self.open.names.lock().contains(name));
             for name in names {
@@ -123,15 +126,15 @@ impl Place {
         }
     }
 
-    /// How many branches are open.
+    /// Returns the number of open branches.
     pub(super) fn branches(&self) -> usize {
         self.open.open.lock().len()
     }
 
-    /// Ends it, for a reason.
+    /// Ends the leadership because of `error`.
     pub(super) fn depose(&self, error: &Error) {
         if !self.over.is_cancelled() {
-            tracing::warn!(group = self.driver.name(), member = self.member.name, %error, "a leader is deposed");
+            tracing::warn!(group = self.driver.name(), member = self.member.name, %error, "deposed a leader");
             self.over.cancel();
             self.member.suspected.notify_one();
         }
@@ -139,7 +142,7 @@ impl Place {
 }
 
 impl Leader {
-    /// Ends it, and rolls back what it has open.
+    /// Ends the leadership and rolls back its open branches.
     pub(super) fn end(&self) {
         self.place.over.cancel();
         let open = std::mem::take(&mut *self.place.open.open.lock());
@@ -149,7 +152,7 @@ impl Leader {
 }
 
 impl Open {
-    /// The branch, for calls that are made while this lasts.
+    /// Returns the branch. It is usable only while `self` is alive.
     pub(super) fn shared(&self) -> Arc<dyn Branch> {
         self.branch.clone()
     }
@@ -170,21 +173,21 @@ impl Drop for Open {
     }
 }
 
-/// Where a group's leader is found, over all its drivers.
+/// Holds a group's current leader, across driver restarts.
 pub(super) struct Seat(watch::Sender<Occupancy>);
 
 #[derive(Clone, Default)]
 pub(super) struct Occupancy {
-    /// The last one, which may be over.
+    /// The most recent leader, whose leadership may have ended.
     pub(super) leader: Option<Arc<Leader>>,
-    /// Since when none takes new transactions; `None`: one does, or the group has not begun.
+    /// Time since which no leader has accepted new transactions. `None` if one does, or if the group has not started.
     vacant_since: Option<Instant>,
-    /// How many there were.
+    /// Number of leaders so far.
     pub(super) elections: u64,
 }
 
 impl Occupancy {
-    /// The leader that takes new transactions.
+    /// Returns the leader that accepts new transactions.
     pub(super) fn serving(&self) -> Option<&Arc<Leader>> {
         self.leader.as_ref().filter(|leader| self.vacant_since.is_none() && !leader.place.over.is_cancelled())
     }
@@ -199,7 +202,8 @@ impl Seat {
         self.0.borrow().clone()
     }
 
-    /// Seats a leader, unless that is over: its driver may have a successor by now.
+    /// Installs a leader, unless its leadership has already ended. In that case its driver may already have been
+    /// replaced.
     pub(super) fn take(&self, leader: Arc<Leader>) {
         self.0.send_modify(|now| {
             if !leader.place.over.is_cancelled() {
@@ -208,12 +212,12 @@ impl Seat {
         });
     }
 
-    /// Transactions wait for the first leader.
+    /// Makes transactions wait for the first leader.
     pub(super) fn expect(&self) {
         self.0.send_modify(|now| now.vacant_since = Some(Instant::now()));
     }
 
-    /// New transactions wait for the next leader, if this is the one that is seated.
+    /// Makes new transactions wait for the next leader, if `handle` belongs to the current one.
     pub(super) fn vacate(&self, place: &Place) {
         self.0.send_modify(|now| {
             if now.leader.as_ref().is_some_and(|leader| Arc::ptr_eq(&leader.place.open, &place.open)) {
@@ -222,12 +226,12 @@ impl Seat {
         });
     }
 
-    /// Lets go of the last leader, which holds the driver that holds this.
+    /// Releases the last leader, which breaks the reference cycle through its driver.
     pub(super) fn clear(&self) {
         self.0.send_replace(Occupancy::default());
     }
 
-    /// Whether transactions may be running at a member.
+    /// Returns true if `member` is the leader, so that transactions may be running on it.
     pub(super) fn is_taken_by(&self, member: SiteId) -> bool {
         let is_it = |leader: &Arc<Leader>| leader.place.member.id() == member && !leader.place.over.is_cancelled();
         self.0.borrow().leader.as_ref().is_some_and(is_it)
@@ -238,20 +242,22 @@ impl Seat {
         self.0.borrow().serving().is_none()
     }
 
-    /// Whether nobody waits for a leader any more, or yet.
+    /// Returns true if callers should not wait for a leader, because the group has not started or the wait has timed
+    /// out.
     pub(super) fn is_abandoned(&self) -> bool {
         let now = self.0.borrow();
         now.vacant_since.map_or(now.leader.is_none(), |since| since.elapsed() >= VACANCY)
     }
 
-    /// The leader, or the next one if that comes in time.
+    /// Returns the leader, waiting a limited time for one if necessary.
     pub(super) async fn leader(&self) -> Option<Arc<Leader>> {
         let leader = self.taken().await?;
         let Place { driver, member, over, .. } = &leader.place;
         if !member.site.is_down() {
             return Some(leader);
         }
-        // Whatever is asked of it now fails at once, while the probe that decides about it may take the group's patience.
+        // Any request would fail immediately, so wait for the probe's verdict, which can take as long as the group's
+        // timeout.
         member.suspected.notify_one();
         let deadline = Instant::now() + 2 * driver.setup.options.patience;
         while member.site.is_down() && !over.is_cancelled() && Instant::now() < deadline {

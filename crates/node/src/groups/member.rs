@@ -1,7 +1,10 @@
-//! A member of a group: the connections to it, and the group's tables in its terms.
+//! A member of a group: its connections, and the translation of the group's tables for it.
 //!
-//! Invariants: transactions and the log have connections of their own, as a transaction that commits waits for the log. A table has an id of its own in each
-//! group: sites lock by that, and a transaction that writes to two groups with the same leader would wait for itself.
+//! Invariants:
+//!
+//! - Transactions and the log use separate connections, because a committing transaction waits for the log.
+//! - A table has a different ID in each group. Sites lock by table ID, so a transaction that writes to two groups with
+//!   the same leader would otherwise block itself.
 
 use super::entry::damaged;
 use super::store::{Owner, Store};
@@ -14,26 +17,27 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Tables that are kept in a member's terms. With one more, all are made anew.
+/// Maximum number of cached table translations. The cache is cleared when it is full.
 const TABLES: usize = 4096;
 
-/// A member.
+/// A member of a replica group.
 pub(super) struct Member {
     pub(super) name: String,
-    /// Where transactions run.
+    /// The site on which transactions run.
     pub(super) site: Arc<dyn Site>,
     pub(super) store: Store,
-    /// Its probe is wanted now.
+    /// Notified to request an immediate probe.
     pub(super) suspected: Notify,
-    /// Somebody waits for it to apply batches.
+    /// Notified when a caller is waiting for the member to apply batches.
     pub(super) awaited: Notify,
     owner: Owner,
-    /// By where the group's definition lies, which is kept so that no other comes to lie there.
+    /// Translated tables, keyed by the address of the group's definition. Each entry retains that definition, so that
+    /// its address cannot be reused.
     tables: RwLock<HashMap<usize, [Arc<Table>; 2]>>,
 }
 
 impl Member {
-    /// `open` gives the member's site, with connections of its own each time.
+    /// Opens a member. Each call of `open` must return the member's site with its own connections.
     pub(super) fn open(
         cluster: ClusterId,
         group: &Definition,
@@ -57,7 +61,7 @@ impl Member {
         self.owner.member
     }
 
-    /// The member's copy of what is a copy at the group.
+    /// Translates a replica of the group to the member's replica.
     pub(super) fn copy(&self, at: &Replica) -> Replica {
         Replica { site: self.id(), fragment: at.fragment, table: self.table(&at.table) }
     }
@@ -74,7 +78,7 @@ impl Member {
         tables.entry(place).or_insert_with(|| [table.clone(), Arc::new(self.translate(table))])[1].clone()
     }
 
-    /// A table of the group's, as the member is to know it.
+    /// Translates one of the group's table definitions for this member.
     pub(super) fn translate(&self, table: &Table) -> Table {
         let mut own = Table { id: table_id(self.owner, self.site.engine(), table.id), ..table.clone() };
         for fragment in &mut own.fragments {
@@ -85,13 +89,14 @@ impl Member {
         own
     }
 
-    /// The member's copy of a fragment, by its table as it was [logged](logged).
+    /// Returns the member's replica of a fragment, given a table definition encoded by [`encode_table`].
     pub(super) fn copy_by(&self, fragment: FragmentId, table: &str) -> Result<Replica> {
         let table: Table = serde_json::from_str(table).map_err(damaged)?;
         Ok(Replica { site: self.id(), fragment, table: Arc::new(self.translate(&table)) })
     }
 
-    /// Makes sure that it has a table that is adopted, as it is declared and fit for a group. The answer is a branch that has looked at it.
+    /// Checks that the member has an adopted table that matches its declaration and is suitable for a group. Returns
+    /// the branch used for the check.
     pub(super) async fn inspect(&self, copy: &Replica) -> Result<Arc<dyn Branch>> {
         let branch = self.site.begin(BranchOptions::default()).await?;
         branch.define(copy, None).await?;
@@ -99,13 +104,14 @@ impl Member {
         Ok(branch)
     }
 
-    /// What the names of branches begin with that leaders prepare here. They are no coordinator's, so recovery leaves them alone.
+    /// Returns the name prefix of the branches that leaders prepare on this member. They belong to no coordinator, so
+    /// recovery ignores them.
     pub(super) fn prefix(&self) -> String {
         let Owner { cluster, group, member } = self.owner;
         format!("atoll_group_{cluster}_{group}_{member}_")
     }
 
-    /// An error of the member, for somebody who has named the group.
+    /// Adds the member's name to an error, for a client that addressed the group.
     pub(super) fn blame(&self, error: &Error) -> Error {
         let blamed = Error::new(error.kind(), format!("member \"{}\": {}", self.name, error.message()));
         let blamed = error.detail_text().into_iter().fold(blamed, Error::detail);
@@ -113,17 +119,20 @@ impl Member {
     }
 }
 
-/// A table as the log has it. The list of its fragments may be long, and matters to a copy only where there is one, or one is adopted.
+/// Encodes a table definition for the log. The fragment list can be long, so it is included only if a replica needs it:
+/// when there is a single fragment or an adopted one.
 pub(super) fn logged(table: &Table) -> Result<String> {
     let matters = table.fragments.len() == 1 || table.fragments.iter().any(|fragment| !fragment.adopted.is_empty());
     let fragments = if matters { table.fragments.clone() } else { Default::default() };
     serde_json::to_string(&Table { fragments, splitting: Default::default(), ..table.clone() })
-        .map_err(|error| Error::internal(format!("table \"{}\" cannot be logged: {error}", table.name)))
+        .map_err(|error| Error::internal(format!("could not encode table \"{}\" for the log: {error}", table.name)))
 }
 
-/// An id that no catalog gives. Nothing is stored by it, and two tables that have the same one merely share locks.
+/// Returns a table ID that no catalog assigns. It is not used for storage, so a collision only makes two tables share
+/// locks.
 fn table_id(owner: Owner, engine: SiteEngine, table: RelationId) -> RelationId {
-    // Embedded members may share a store. At servers, locks that did not meet at one member must not meet at the next leader.
+    // Embedded members may share a store, so they need distinct IDs. External databases use the same ID on every
+    // member, so that locks that did not conflict on one leader do not conflict on the next.
     let member = if engine == SiteEngine::Embedded { owner.member.0 } else { 0 };
     let [group, member, table] = [owner.group.0, member, table.0].map(|id| Value::Int8(id.into()));
     RelationId(1 << 31 | hash_values(&[&group, &member, &table]) as u32)

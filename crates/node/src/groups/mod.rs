@@ -1,8 +1,9 @@
 //! Replica groups: sites whose rows are at several other sites, their *members*, which agree by a replicated log.
 //!
-//! Transactions run at one member, the *leader*, and only there are locks. A commit is first an entry of the log, at a quorum of the members; then the
-//! transaction's own branch commits at the leader, which is the entry's *effect* there; the other members apply the entry later. The *driver* orders the log
-//! and chooses the leader. It runs at the node that leads the term, and outlives leaders: so when one is lost, the log goes on, and what is in it is known.
+//! Transactions run at one member, the *leader*, and only there are locks. A commit is first an entry of the log, at a
+//! quorum of the members; then the transaction's own branch commits at the leader, which is the entry's *effect* there;
+//! the other members apply the entry later. The *driver* orders the log and chooses the leader. It runs at the node
+//! that leads the term, and outlives leaders: so when one is lost, the log goes on, and what is in it is known.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -18,8 +19,9 @@
 //! | `row_limit` | rejects rows that a member could not store |
 //! | `guards`, `check`, `status` | guards, comparisons of members, and what is shown |
 //!
-//! Invariants: no member shows what is not committed; a leader shows all that clients were told to be committed; an entry has its effect at each member exactly
-//! once; of two entries that conflict, the later one was worked out from the effect of the earlier one.
+//! Invariants: no member shows what is not committed; a leader shows all that clients were told to be committed; an
+//! entry has its effect at each member exactly once; of two entries that conflict, the later one was worked out from
+//! the effect of the earlier one.
 
 mod apply;
 mod branch;

@@ -1,7 +1,7 @@
-//! Finds out that a member is lost, by a small durable write: one that answers and cannot flush is of no use.
+//! Detects failed members with a small durable write, because a member that responds but cannot flush is useless.
 //!
-//! Invariant: the leader is given up for its silence only if another member has answered a later probe. So nobody is blamed for a pause of this process, or
-//! of a disk that all share.
+//! Invariant: the leader is deposed for not responding only if another member has responded to a later probe. A pause
+//! of this process, or of a disk that all members share, therefore does not depose it.
 
 use super::driver::{Driver, State};
 use super::member::Member;
@@ -11,14 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Probes within the group's patience.
+/// Number of probes per group timeout.
 const PROBES: u32 = 4;
-/// How many times that patience any member may be silent. A follower holds nobody up.
+/// Time for which any member may be unresponsive, as a multiple of the group timeout. It is long because a follower
+/// blocks nothing.
 const LONGEST: u32 = 10;
-/// Bytes that a busy member is expected to write in a second, at least.
+/// Minimum expected write rate of a busy member, in bytes per second.
 const RATE: f64 = 5e6;
 
-/// Probes a member until it is lost. The answer says how.
+/// Probes a member until it fails, and returns the error.
 pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     let mut count = 0;
     loop {
@@ -40,7 +41,7 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     }
 }
 
-/// Resolves when a probe is waited for no longer.
+/// Resolves when the probe sent at `sent` has timed out.
 async fn given_up(driver: &Driver, member: &Member, sent: Instant) {
     let patience = driver.setup.options.patience;
     sleep(patience).await;
@@ -49,7 +50,7 @@ async fn given_up(driver: &Driver, member: &Member, sent: Instant) {
         let others_answer = state.those(Progress::votes).any(|other| other.heard > Some(sent + patience / 2));
         others_answer && state.leader() == Some(member.id()) && sent.elapsed() >= patience + busy
     };
-    // Counted in steps, so that a pause of this process counts as one.
+    // Sleep in steps, so that a pause of this process counts as only one step.
     for _ in 0..LONGEST * 20 {
         if driver.look(is_given_up) {
             return;
@@ -60,7 +61,7 @@ async fn given_up(driver: &Driver, member: &Member, sent: Instant) {
     sleep(Duration::from_secs_f64(busy as f64 / RATE)).await;
 }
 
-/// A member has not answered.
+/// Returns the error for a member that did not respond.
 pub(super) fn silent(waited: Duration) -> Error {
-    Error::new(ErrorKind::SiteUnavailable, format!("no answer in {} ms", waited.as_millis()))
+    Error::new(ErrorKind::SiteUnavailable, format!("no response within {} ms", waited.as_millis()))
 }

@@ -1,7 +1,10 @@
-//! Builds a member anew from a snapshot of another one, and empties one that has left.
+//! Rebuilds a member from a snapshot of another member, and empties members that have left.
 //!
-//! Invariants: a member is blank from before the first of its rows goes until the last one has come; only copies that it knows to be the group's are removed;
-//! rows, marks and how far they are come from one snapshot.
+//! Invariants:
+//!
+//! - A member is marked blank from before its first row is deleted until its last row is copied.
+//! - Only replicas that the member has recorded as the group's are removed.
+//! - Rows, commit markers and the applied index come from a single snapshot.
 
 use super::driver::{Driver, Known, State};
 use super::member::Member;
@@ -18,40 +21,45 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Rows that are read at a time.
+/// Number of rows per scan batch.
 const ROWS: usize = 256;
-/// How long it may take to empty a member that has left.
+/// Timeout for emptying a member that has left.
 const RETIREMENT: Duration = Duration::from_secs(60);
 
-/// Makes a learner of a member.
+/// Rebuilds a member and makes it a learner.
 pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
     let best = |state: &State| {
         let donors =
             state.those(|progress| progress.votes() && !progress.differs).filter(|known| known.problem.is_none());
-        // A follower, if one is about as far as the leader.
+        // Prefer a follower if one is about as current as the leader.
         let rank = |known: &&Known| (Reverse(state.lag(known)), state.leader() != Some(known.member.id()));
         donors.max_by_key(rank).map(|known| (known.member.clone(), known.session.clone()))
     };
     let (donor, session) = driver.until(best).await;
-    tracing::info!(group = driver.name(), member = member.name, from = donor.name, "a member is being built");
+    tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
     empty(driver, member).await?;
     member.store.create(driver.epoch, Standing::Blank).await?.commit().await?;
     let lost = || {
-        Err(Error::new(ErrorKind::SiteUnavailable, format!("member \"{}\" was lost while it was copied", donor.name)))
+        Err(Error::new(
+            ErrorKind::SiteUnavailable,
+            format!("member \"{}\" became unavailable while it was being copied", donor.name),
+        ))
     };
     session.run_until_cancelled(copy(driver, &donor, member, history)).await.unwrap_or_else(lost)
 }
 
-/// Removes what a member that has left has of the group, if it can be reached.
+/// Removes the group's data from a member that has left, if it is reachable.
 pub(super) async fn retire(driver: &Driver, member: &Member) {
     let emptied = async {
         member.store.seal(driver.epoch).await?;
         empty(driver, member).await
     };
     match timeout(RETIREMENT, emptied).await.unwrap_or_else(|_| Err(super::probe::silent(RETIREMENT))) {
-        Ok(()) => tracing::info!(group = driver.name(), member = member.name, "a member has left, and is emptied"),
+        Ok(()) => {
+            tracing::info!(group = driver.name(), member = member.name, "a member has left; its tables were removed")
+        }
         Err(error) => {
-            tracing::warn!(group = driver.name(), member = member.name, %error, "a member has left, and keeps its tables")
+            tracing::warn!(group = driver.name(), member = member.name, %error, "a member has left, but its tables could not be removed")
         }
     }
 }
@@ -63,7 +71,7 @@ pub(super) async fn empty(driver: &Driver, member: &Member) -> Result<()> {
     super::apply::abort_left(driver, member).await?;
     let definitions = store.definitions(&*store.read().await?).await?;
     for (fragment, _) in definitions {
-        // No promise fences a purge.
+        // A purge is not fenced by the epoch promise, so check the lease.
         driver.setup.check_lease()?;
         member.site.purge(fragment).await?;
     }
@@ -89,9 +97,9 @@ async fn copy(driver: &Driver, donor: &Member, member: &Member, history: &Histor
         copy_rows(driver, (&*snapshot, &theirs.0[fragment]), (member, copy)).await?;
     }
     drop(snapshot);
-    // A server's snapshot does not keep its definitions from changing.
+    // On an external database, a snapshot does not prevent concurrent DDL.
     if donor.store.definitions(&*donor.store.read().await?).await? != definitions {
-        return Err(Error::new(ErrorKind::SerializationFailure, "definitions have changed while it was built"));
+        return Err(Error::new(ErrorKind::SerializationFailure, "table definitions changed during the rebuild"));
     }
     let branch = store.begin().await?;
     store.mark(&*branch, &marks).await?;
@@ -102,7 +110,7 @@ async fn copy(driver: &Driver, donor: &Member, member: &Member, history: &Histor
     store.amend(&*branch, epoch, learner).await
 }
 
-/// One moment of a member.
+/// Opens a read-only snapshot of a member.
 pub(super) async fn snapshot(member: &Member) -> Result<Arc<dyn Branch>> {
     let options = BranchOptions { isolation: Isolation::RepeatableRead, read_only: true, ..BranchOptions::default() };
     let branch = member.site.begin(options).await?;

@@ -1,6 +1,6 @@
-//! Repairs that an operator requests: continuing after a loss of data, and rebuilding one member.
+//! Repairs that an operator requests: continuing after data loss, and rebuilding one member.
 //!
-//! Invariant: a loss is accepted only for a group that cannot open by itself. The roster records the acceptance before
+//! Invariant: a loss is accepted only for a group that cannot otherwise open. The roster records the acceptance before
 //! any member is changed, so after a crash in between the group is still closed and the request can be repeated.
 
 use super::check::PATIENCE;
@@ -19,18 +19,19 @@ use tokio::time::timeout;
 
 /// An accepted loss, for the next driver to carry out.
 pub(super) struct Recovery {
-    /// The member to continue from. `None`: the log is intact, and only the definitions disagree with the catalog.
+    /// The member to continue from. `None` if the log is intact and only the definitions disagree with the catalog.
     pub(super) survivor: Option<SiteId>,
     pub(super) done: oneshot::Sender<Result<()>>,
 }
 
-/// Reopens a group that cannot open because it lost data. The group continues from its most advanced member, and
-/// rebuilds the others. Call it on the coordinating node.
+/// Reopens a group that cannot open because it lost data. The group continues from its most advanced member and
+/// rebuilds the others. Must be called on the coordinator.
 ///
-/// Returns false, and changes nothing, if the group can open by itself or too few members answer to commit anything.
+/// Returns false, and changes nothing, if the group can open without help or too few members respond to commit
+/// anything.
 ///
 /// # Errors
-/// Those of reading the roster, and of preparing the member.
+/// Any error from reading the roster or preparing the member.
 pub(crate) async fn accept_loss(site: &GroupSite, group: SiteId) -> Result<bool> {
     let supervised = site.supervised();
     let Some(setup) = supervised.current_setup() else { return Ok(false) };
@@ -68,7 +69,7 @@ fn has_complete_voter(state: &State) -> bool {
     })
 }
 
-/// Returns the most advanced member that answers, or `None` if no loss needs to be accepted or none can be.
+/// Returns the most advanced reachable member, or `None` if there is no loss to accept or it cannot be accepted.
 async fn choose_survivor(
     group: &Supervised,
     setup: &Setup,
@@ -114,17 +115,18 @@ pub(super) async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
             }
             rebuild::empty(driver, &member).await?;
         }
-        // No member has a complete copy, so the group starts empty.
+        // No member has complete data, so the group starts empty.
         store.create(driver.epoch, Standing::Voter).await?.commit().await.map(drop)
     };
     promoted.await.map_err(|error| member.blame(&error))
 }
 
-/// Rebuilds a member from another one, and waits until it counts for commits again. Call it on the coordinating node.
+/// Rebuilds a member from another one, and waits until it is a voter again. Must be called on the coordinator.
 ///
 /// # Errors
-/// `UndefinedObject`: it is not a member; `NotInPrerequisiteState`: it is down, or the group cannot spare it now;
-/// `SiteUnavailable`: the rebuild was interrupted.
+/// - `UndefinedObject` if the site is not a member.
+/// - `NotInPrerequisiteState` if the member is down, or the group has no quorum without it.
+/// - `SiteUnavailable` if the rebuild was interrupted.
 pub(crate) async fn rebuild_member(
     site: Option<Arc<GroupSite>>,
     catalog: &Catalog,
@@ -154,7 +156,7 @@ pub(crate) async fn rebuild_member(
         let known = &state.members[&member];
         match (state.log.progress(member), &known.problem) {
             (Some(progress), _) if progress.votes() && !progress.differs => Some(Ok(())),
-            // The donor applied DDL during the copy. The driver starts again by itself.
+            // The donor applied DDL during the copy. The driver restarts the rebuild automatically.
             (Some(_), Some(error)) if error.kind() == ErrorKind::SerializationFailure => None,
             (Some(progress), Some(error)) if !progress.follows() && !progress.is_rebuilding() => {
                 Some(Err(known.member.blame(error)))

@@ -1,8 +1,9 @@
-//! Makes rows and definitions of a member out of what entries say.
+//! Replays log entries into a member's rows and table definitions.
 //!
-//! Images are summed up by key, so any number of entries cost a fragment one call that locks and one that writes.
+//! Images are merged by key, so any number of entries costs one lock call and one write call per fragment.
 //!
-//! Invariant: a key that is to have had a row has one, and one that is not to has none. Otherwise the copy differs, and nothing is written over that.
+//! Invariant: a key has a row if and only if the log expects one. Otherwise the replica has diverged, and the replay
+//! fails instead of overwriting it.
 
 use super::entry::{Image, Lock, Op, damaged};
 use super::member::Member;
@@ -12,19 +13,19 @@ use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
 
-/// The copies that a member has.
+/// The replicas that a member stores.
 #[derive(Default)]
 pub(super) struct Copies(pub(super) BTreeMap<FragmentId, Replica>);
 
 impl Copies {
-    /// As a branch sees them.
+    /// Reads the member's replicas through `branch`.
     pub(super) async fn read(member: &Member, branch: &dyn Branch) -> Result<Copies> {
         Copies::of(member, &member.store.definitions(branch).await?)
     }
 
-    /// By their tables as they were logged.
+    /// Builds the replicas from logged table definitions.
     pub(super) fn of(member: &Member, definitions: &[(FragmentId, String)]) -> Result<Copies> {
-        // Sites know the layout of a table by its pointer.
+        // Share equal definitions, because sites cache a table's layout by pointer.
         let (mut copies, mut known) = (Copies::default(), HashMap::<&str, Replica>::new());
         for (fragment, table) in definitions {
             let copy = match known.get(table.as_str()) {
@@ -38,11 +39,11 @@ impl Copies {
     }
 
     fn get(&self, fragment: FragmentId) -> Result<&Replica> {
-        self.0.get(&fragment).ok_or_else(|| damaged(format!("it lacks fragment {fragment}")))
+        self.0.get(&fragment).ok_or_else(|| damaged(format!("fragment {fragment} is missing")))
     }
 }
 
-/// Entries on their way into one branch.
+/// Replays entries into one branch.
 pub(super) struct Replay<'a> {
     member: &'a Member,
     branch: &'a dyn Branch,
@@ -50,7 +51,7 @@ pub(super) struct Replay<'a> {
     unwritten: BTreeMap<FragmentId, Sums>,
 }
 
-/// What becomes of the keys of a fragment, in the order in which they were first touched.
+/// The net changes to a fragment's keys, in the order in which the keys were first changed.
 #[derive(Default)]
 struct Sums {
     sums: Vec<Sum>,
@@ -64,12 +65,12 @@ struct Sum {
 }
 
 impl<'a> Replay<'a> {
-    /// `copies` follow what is replayed, whether the branch commits or not.
+    /// Starts a replay. `replicas` is updated as DDL is replayed, whether or not the branch commits.
     pub(super) fn new(member: &'a Member, branch: &'a dyn Branch, copies: &'a mut Copies) -> Self {
         Replay { member, branch, copies, unwritten: BTreeMap::new() }
     }
 
-    /// Does what a transaction has done. Rows are written by [`Replay::flush`].
+    /// Replays a transaction's operations. Row changes are buffered until [`Replay::flush`].
     pub(super) async fn ops(&mut self, ops: &[Op]) -> Result<()> {
         for op in ops {
             if !matches!(op, Op::Write(..)) {
@@ -100,7 +101,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Takes the locks that a transaction has asked for.
+    /// Reacquires a transaction's locks.
     pub(super) async fn locks(&self, locks: &[Lock]) -> Result<()> {
         for lock in locks {
             match lock {
@@ -109,7 +110,7 @@ impl<'a> Replay<'a> {
                 }
                 Lock::Value(fragment, index, values, mode) => {
                     let copy = self.copies.get(*fragment)?;
-                    // The transaction may have dropped it since.
+                    // The transaction may have dropped the index afterwards.
                     if index.is_none_or(|index| copy.table.index(index).is_some()) {
                         self.branch.find_unique(copy, *index, values, *mode).await?;
                     }
@@ -128,7 +129,7 @@ impl<'a> Replay<'a> {
                     (positions.iter().map(|at| row[*at].clone()).collect(), Some(row.clone()))
                 }
                 Image::Delete(key) => (key.clone(), None),
-                _ => return Err(damaged(format!("table \"{}\" has other columns there", table.name))),
+                _ => return Err(damaged(format!("table \"{}\" has different columns", table.name))),
             };
             let place = *places.entry(Key(Vec::clone(&key))).or_insert(sums.len());
             match sums.get_mut(place) {
@@ -139,11 +140,11 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Writes the rows.
+    /// Writes the buffered row changes.
     pub(super) async fn flush(&mut self) -> Result<()> {
         for (fragment, Sums { sums, .. }) in std::mem::take(&mut self.unwritten) {
             let copy = self.copies.get(fragment)?;
-            let lacks = || damaged(format!("it lacks a row of table \"{}\"", copy.table.name));
+            let lacks = || damaged(format!("a row of table \"{}\" is missing", copy.table.name));
             let keys: Vec<_> = sums.iter().filter(|sum| sum.had_row).map(|sum| sum.key.clone()).collect();
             let locked = match keys.is_empty() {
                 true => vec![],
@@ -164,15 +165,16 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// What the leader has taken cannot come twice at a copy that is like it.
+/// Reports a unique violation as corruption, because a replica that matches the leader accepts everything that the
+/// leader accepted.
 fn too_many(copy: &Replica, error: Error) -> Error {
     match error.kind() {
-        ErrorKind::UniqueViolation => damaged(format!("it has a row too many of table \"{}\"", copy.table.name)),
+        ErrorKind::UniqueViolation => damaged(format!("table \"{}\" has an extra row", copy.table.name)),
         _ => error,
     }
 }
 
-/// A key, which is equal to another where sites take them for the same: both zeros, every NaN.
+/// A key with the sites' equality semantics: both zeros are equal, and so are all NaNs.
 struct Key(Vec<Value>);
 
 impl PartialEq for Key {

@@ -1,7 +1,11 @@
-//! A member's task: does at the member what the protocol asks for, and runs what goes on beside that while the member follows the log.
+//! A member's replication task: performs the protocol's requests on the member, and runs its background tasks while it
+//! follows the log.
 //!
-//! Invariants: one request at a time is under way at a member; whatever fails there, the member is sealed again before anything else, which waits for what
-//! may still be under way; a leader that does not follow the log is deposed.
+//! Invariants:
+//!
+//! - At most one request is in flight on a member.
+//! - After any failure the member is first sealed again, which waits for requests that may still be in flight.
+//! - A leader that stops following the log is deposed.
 
 use super::driver::{Driver, State};
 use super::entry::Batch;
@@ -15,18 +19,19 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Between attempts at a member that does not work.
+/// Backoff between attempts to reach a failed member.
 const RETRY: Backoff = Backoff { first: Duration::from_millis(20), most: Duration::from_millis(500) };
-/// How long a request may take at a member that answers probes: its connection alone may be gone.
+/// Timeout for a request. A member can respond to probes although the request's own connection is dead.
 const REQUEST: Duration = Duration::from_secs(60);
-/// How often it is looked for a member that has a batch.
+/// Number of attempts to find a member that has a batch.
 const SOURCE_ATTEMPTS: u32 = 50;
-/// How often trimmed batches are deleted.
+/// Interval between deletions of trimmed batches.
 const GARBAGE: Duration = Duration::from_secs(1);
-/// How often a member without data is sealed again while the group cannot open. Its disk may have been put back.
+/// Interval at which a member without data is sealed again while the group cannot open. Its disk may have been
+/// restored.
 const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until the member is none any more.
+/// Runs until the member is removed from the group.
 pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
     let mut failures = 0;
     loop {
@@ -39,7 +44,7 @@ pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
         let Err(error) = ended else { return };
         failures = if began.elapsed() > REQUEST { 1 } else { failures + 1 };
         sleep(RETRY.after(failures)).await;
-        // Idle connections may be dead, and what they know of a server that has lost its data does not hold.
+        // Reconnect. Idle connections may be dead, and their cached state is invalid if the server has lost its data.
         if (has_followed || error.kind() != ErrorKind::SiteUnavailable)
             && let Ok(anew) = driver.setup.open(id)
         {
@@ -48,7 +53,7 @@ pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
     }
 }
 
-/// Carries requests out until one fails, or the member has left the group.
+/// Performs requests until one fails or the member has left the group.
 async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, beside: &mut JoinSet<Error>) -> Result<()> {
     let id = member.id();
     loop {
@@ -66,11 +71,11 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, beside: &mut JoinSet
         driver.change(|state| {
             state.log.answered(id, &request, answer);
             if begins {
-                let known = state.known(id);
-                if known.problem.take().is_some() {
-                    tracing::info!(group = driver.name(), member = member.name, "a member follows the log again");
+                let member_state = state.known(id);
+                if member_state.problem.take().is_some() {
+                    tracing::info!(group = driver.name(), member = member.name, "a member is following the log again");
                 }
-                (known.session, known.up_since) = (driver.over.child_token(), Some(Instant::now()));
+                (member_state.session, member_state.up_since) = (driver.over.child_token(), Some(Instant::now()));
             }
         });
         if begins {
@@ -82,7 +87,7 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, beside: &mut JoinSet
     }
 }
 
-/// Does something, unless a task beside it finds that the member is lost.
+/// Runs `work`, unless a background task first reports that the member has failed.
 async fn unless<T>(beside: &mut JoinSet<Error>, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
         done = work => done,
@@ -90,7 +95,7 @@ async fn unless<T>(beside: &mut JoinSet<Error>, work: impl Future<Output = Resul
     }
 }
 
-/// The member's next request; `None`: it has left the group.
+/// Waits for the member's next request. Returns `None` if it has left the group.
 async fn next(driver: &Driver, id: SiteId) -> Result<Option<Request>> {
     if driver.look(|state| state.log.adopted_from().is_none() && state.lacks_data(id))
         && timeout(RESEAL_INTERVAL, driver.until(|state| state.log.adopted_from())).await.is_err()
@@ -131,7 +136,7 @@ async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<
             Request::Align { keep, history } => {
                 rollback::check_overwrite(driver, member, history).await?;
                 store.align(epoch, *keep, history.clone()).await?;
-                // Before it can be nominated.
+                // Read the applied index before the member can be nominated.
                 let applied = store.applied(&*store.read().await?).await?;
                 driver.change(|state| state.known(member.id()).applied = applied.index);
             }
@@ -148,7 +153,7 @@ async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<
     timeout(limit, requested).await.unwrap_or_else(|_| Err(probe::silent(limit)))
 }
 
-/// Batches of the log from `first` on, one at least: from memory, or from a member that has them.
+/// Returns at least one batch starting at `first`, from memory or from a member that has it.
 async fn batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch>> {
     let source = |state: &State| {
         let source = state.log.source(first)?;
@@ -158,7 +163,7 @@ async fn batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch
             state.log.progress(source)?.matched,
         ))
     };
-    // One may be about to be aligned.
+    // Retry, because a source may be about to be aligned.
     for _ in 0..SOURCE_ATTEMPTS {
         if let Some(batches) = driver.look(|state| state.recent(first, last)) {
             return Ok(batches);
@@ -175,16 +180,16 @@ async fn batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch
                 Ok(batches) if batches.iter().all(is_ours) => return Ok(batches),
                 Ok(_) => driver.over.cancel(),
                 Err(error) => {
-                    tracing::debug!(group = driver.name(), source = source.name, %error, "batches cannot be read")
+                    tracing::debug!(group = driver.name(), source = source.name, %error, "could not read log batches")
                 }
             }
         }
         sleep(RETRY.first).await;
     }
-    Err(Error::new(ErrorKind::SiteUnavailable, format!("no member that answers has batch {first}")))
+    Err(Error::new(ErrorKind::SiteUnavailable, format!("no reachable member has log batch {first}")))
 }
 
-/// Tells the protocol of a request that has failed.
+/// Reports a failed request to the state machine.
 fn failed(driver: &Driver, member: &Member, request: &Request, error: &Error) {
     let answer = if error.kind() == ErrorKind::CoordinatorChanged { Answer::Fenced } else { Answer::Failed };
     let is_news = driver.change(|state| {
@@ -195,26 +200,26 @@ fn failed(driver: &Driver, member: &Member, request: &Request, error: &Error) {
         state.members[&member.id()].problem.as_ref().is_none_or(|known| known.kind() != error.kind())
     });
     if is_news && !driver.over.is_cancelled() {
-        tracing::warn!(group = driver.name(), member = member.name, %error, "a member does not follow the log");
+        tracing::warn!(group = driver.name(), member = member.name, %error, "could not replicate the log to a member");
     }
 }
 
-/// A member follows the log no more.
+/// Records that a member has stopped following the log.
 fn cease(state: &mut State, id: SiteId, why: Option<&Error>) {
     if let Some(office) = state.office.as_ref().filter(|office| office.member == id) {
         office.over.cancel();
     }
-    let known = state.known(id);
-    known.session.cancel();
-    known.crashes += u32::from(known.up_since.take().is_some() && why.is_some());
-    known.heard = None;
+    let member_state = state.known(id);
+    member_state.session.cancel();
+    member_state.crashes += u32::from(member_state.up_since.take().is_some() && why.is_some());
+    member_state.heard = None;
     match why {
-        Some(error) => known.problem = Some(error.clone()),
-        None => known.applied = 0,
+        Some(error) => member_state.problem = Some(error.clone()),
+        None => member_state.applied = 0,
     }
 }
 
-/// Deletes batches that are trimmed, so that appends need not wait for that. It does not end.
+/// Deletes trimmed batches in the background, so that appends do not wait for it. Never returns.
 async fn collect_garbage(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     let mut collected = 0;
     loop {
@@ -224,7 +229,7 @@ async fn collect_garbage(driver: Arc<Driver>, member: Arc<Member>) -> Error {
             match member.store.collect_garbage(collected).await {
                 Ok(through) => collected = through,
                 Err(error) => {
-                    tracing::debug!(group = driver.name(), member = member.name, %error, "trimmed batches are left for now");
+                    tracing::debug!(group = driver.name(), member = member.name, %error, "could not delete trimmed log batches");
                     break;
                 }
             }

@@ -1,11 +1,11 @@
 //! Detects members that were rolled back to an older state, and commits that the adopted log has lost.
 //!
-//! A member's *watermark* is the last committed position that it acknowledged. A driver knows it exactly, and stores it
-//! in the roster every few seconds for later drivers. A member is *stale* if its log ends before its watermark, or if
-//! its store says that it was restored. The protocol sees a stale member as blank: the member counts for no quorum and
-//! is rebuilt.
+//! A member's *watermark* is the last committed position that it acknowledged. A driver tracks it exactly, and stores
+//! it in the roster every few seconds for later drivers. A member is *stale* if its log ends before its watermark, or
+//! if its store is marked as restored. The protocol treats a stale member as blank: it does not count towards any
+//! quorum and is rebuilt.
 //!
-//! Invariant: a member that has applied a commit which the adopted log lacks is not changed until an operator accepts
+//! Invariant: a member that has applied a commit that the adopted log lacks is not changed until an operator accepts
 //! the loss.
 
 use super::Roster;
@@ -32,7 +32,8 @@ pub(super) struct RollbackDetector {
 }
 
 impl RollbackDetector {
-    /// `watermarks` are those of this process's previous driver, which may be newer than the roster's.
+    /// Creates a detector. `watermarks` are those of this process's previous driver, which may be newer than the
+    /// roster's.
     pub(super) fn new(roster: &Roster, mut watermarks: Watermarks, survivor: Option<SiteId>) -> Self {
         for (member, position) in &roster.watermarks {
             raise(&mut watermarks, *member, *position);
@@ -40,7 +41,7 @@ impl RollbackDetector {
         RollbackDetector { watermarks: Mutex::new(watermarks), loss_accepted: roster.loss_accepted, survivor }
     }
 
-    /// Raises the watermarks to what the members have acknowledged by now, and returns them.
+    /// Raises the watermarks to the members' acknowledged positions and returns them.
     pub(super) fn update(&self, log: &group::Driver, members: impl Iterator<Item = SiteId>) -> Watermarks {
         let mut watermarks = self.watermarks.lock();
         watermarks.retain(|member, _| log.progress(*member).is_some());
@@ -53,13 +54,13 @@ impl RollbackDetector {
         watermarks.clone()
     }
 
-    /// Returns true if a member with this log must be rebuilt before it counts again.
+    /// Returns true if a member with this log must be rebuilt before it can vote again.
     pub(super) fn is_stale(&self, member: SiteId, log: &MemberLog) -> bool {
         let is_behind = self.watermarks.lock().get(&member).is_some_and(|watermark| log.position() < *watermark);
         (is_behind && log.standing == Standing::Voter) || self.is_abandoned(member, log)
     }
 
-    /// Returns true if an operator gave up this log by accepting a loss.
+    /// Returns true if an operator discarded this log by accepting a loss.
     fn is_abandoned(&self, member: SiteId, log: &MemberLog) -> bool {
         self.survivor != Some(member) && log.history.epoch_of(Index::MAX).unwrap_or(0) < self.loss_accepted
     }
@@ -76,7 +77,7 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
     let log = match store.seal(driver.epoch).await {
         Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {
             let promised = store.inspect().await?.epoch;
-            // While the lease is valid, no later coordinator exists: the promise is from before a restore.
+            // While the lease is valid, no later coordinator exists, so the promise must predate a restore.
             if driver.setup.check_lease().is_ok() {
                 driver.epochs.overtake(id, promised);
             }
@@ -86,7 +87,8 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
     };
     driver.epochs.note_sealed(id);
     let is_marked = store.is_marked_stale(&*store.read().await?).await?;
-    // The protocol forgets what the member acknowledged when it receives this log.
+    // Save the watermarks first, because the state machine resets the member's acknowledged position when it receives
+    // this log.
     driver.update_watermarks();
     if log.standing == Standing::Blank || !(is_marked || driver.rollbacks.is_stale(id, &log)) {
         return Ok(log);
@@ -103,7 +105,7 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
 /// `DataCorrupted` if it would. The group then stops.
 pub(super) async fn check_overwrite(driver: &Driver, member: &Member, adopted: &History) -> Result<()> {
     let found = member.store.inspect().await?;
-    // With another epoch the member refuses the request anyway.
+    // If the epoch differs, the member rejects the request anyway.
     if found.epoch != driver.epoch
         || found.log.standing == Standing::Blank
         || driver.rollbacks.is_abandoned(member.id(), &found.log)
@@ -112,7 +114,7 @@ pub(super) async fn check_overwrite(driver: &Driver, member: &Member, adopted: &
         return Ok(());
     }
     driver.change(|state| state.conflict = Some(member.id()));
-    Err(Error::new(ErrorKind::DataCorrupted, "it has committed transactions that the group's log lacks"))
+    Err(Error::new(ErrorKind::DataCorrupted, "member has committed transactions that are missing from the group's log"))
 }
 
 /// Returns true if the member has a batch that is known to be committed and is not in the adopted log.
@@ -127,7 +129,7 @@ async fn has_foreign_commit(driver: &Driver, member: &Member, found: &Inspection
     if is_foreign(found.applied.index) || acknowledged.is_some_and(|at| is_foreign(at.index)) {
         return Ok(true);
     }
-    // A leader commits its own transactions before it applies their batches, and leaves a mark for each.
+    // A leader commits its own transactions before it applies their batches, and leaves a commit marker for each.
     let Some(mut next) = (found.applied.index + 1..=log.last).find(|index| is_foreign(*index)) else {
         return Ok(false);
     };
@@ -164,7 +166,7 @@ mod tests {
         assert!(detector.is_stale(SiteId(1), &voter(5, 19)));
         assert!(detector.is_stale(SiteId(1), &voter(4, 30)));
         assert!(!detector.is_stale(SiteId(1), &voter(5, 20)));
-        assert!(!detector.is_stale(SiteId(2), &voter(4, 1)), "a member that merely lags");
+        assert!(!detector.is_stale(SiteId(2), &voter(4, 1)), "a member that only lags is not stale");
     }
 
     #[test]
@@ -173,6 +175,6 @@ mod tests {
         let detector = RollbackDetector::new(&roster, Watermarks::new(), Some(SiteId(1)));
         assert!(!detector.is_stale(SiteId(1), &voter(5, 10)));
         assert!(detector.is_stale(SiteId(2), &voter(5, 99)));
-        assert!(!detector.is_stale(SiteId(2), &voter(6, 11)), "it was rebuilt");
+        assert!(!detector.is_stale(SiteId(2), &voter(6, 11)), "a rebuilt member is not stale");
     }
 }

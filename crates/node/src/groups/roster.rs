@@ -1,10 +1,13 @@
-//! The roster of a group, among the node's own values: the rule by which a driver seals, and who has left and may still have the group's tables.
+//! A group's roster, stored in the node's metadata: the quorum rule by which a driver seals members, and the former
+//! members that may still have the group's tables.
 //!
-//! It also holds what later drivers need to detect restored members ([`super::rollback`]).
+//! The roster also holds the data that later drivers need to detect restored members ([`super::rollback`]).
 //!
-//! It is first stored when every member has an empty log; so a member without a log that is found later has lost it.
+//! It is first stored once every member has an empty log. A member that is later found without a log has therefore lost
+//! it.
 //!
-//! Invariants: a driver touches no site but those of the roster and of the definition; the next one reads the roster after the last one has stored it.
+//! Invariants: a driver accesses only the sites in the roster and in the definition. A new driver reads the roster only
+//! after the previous driver has finished storing it.
 
 use super::driver::{Driver, State, to_its_end};
 use super::member::Member;
@@ -23,16 +26,16 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const FORMAT: u32 = 1;
-/// Before a roster that could not be stored is tried again.
+/// Delay before retrying a failed roster write.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How often the watermarks are stored while the group commits.
 const WATERMARK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The roster.
+/// The persistent membership state of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Roster {
     pub(crate) rule: Rule,
-    /// They are yet to be emptied.
+    /// Former members whose tables have not been removed yet.
     pub(crate) left: BTreeSet<SiteId>,
     /// The last committed position that each member is known to have acknowledged.
     #[serde(default, skip_serializing_if = "Watermarks::is_empty")]
@@ -58,18 +61,18 @@ impl Roster {
         Roster { rule, left, watermarks, conflict: None, loss_accepted: 0, reconcile: false }
     }
 
-    /// That of a group that has begun.
+    /// Reads a group's roster. Returns `None` if the group has never started.
     pub(crate) fn read(home: &dyn Branch, group: SiteId) -> Result<Option<Roster>> {
         persist::read(home, "roster of a replica group", &persist::group(group), FORMAT)
     }
 
-    /// The sites that are leaving, or have left and are not emptied yet, where these are to be the members.
+    /// Returns the sites that are not in `members` but may still have the group's tables.
     pub(crate) fn leaving(&self, members: &[SiteId]) -> BTreeSet<SiteId> {
         self.rule.members.union(&self.left).copied().filter(|site| !members.contains(site)).collect()
     }
 }
 
-/// The roster that a driver begins with. The members of a new group are given empty logs.
+/// Returns the roster with which a driver starts. For a new group, first creates an empty log on each member.
 pub(super) async fn load(group: &Supervised, setup: &Arc<Setup>, epoch: Epoch) -> Result<Roster> {
     let stored = {
         let _turn = group.roster.lock().await;
@@ -89,7 +92,7 @@ pub(super) async fn load(group: &Supervised, setup: &Arc<Setup>, epoch: Epoch) -
     store(group, setup, |_| ()).await
 }
 
-/// The index of a member's last batch, or `None` if it has no log.
+/// Returns the index of a member's last batch, or `None` if it has no log.
 async fn log_length(member: &Member) -> Result<Option<Index>> {
     if !member.store.exists().await.map_err(|error| member.blame(&error))? {
         return Ok(None);
@@ -117,14 +120,14 @@ pub(super) async fn record(group: Arc<Supervised>, driver: Arc<Driver>, mut stor
     }
 }
 
-/// Makes one attempt to store the watermarks, at an orderly stop.
+/// Makes one attempt to store the watermarks during a clean shutdown.
 pub(super) async fn record_once(group: &Supervised, driver: &Driver) -> Result<()> {
     let _turn = group.roster.lock().await;
     let watermarks = driver.update_watermarks();
     store_once(&driver.setup, &|roster: &mut Roster| roster.watermarks.clone_from(&watermarks)).await.map(drop)
 }
 
-/// Sees a change of the rule through.
+/// Completes a pending change of the quorum rule.
 pub(super) async fn change_rule(group: Arc<Supervised>, driver: Arc<Driver>) -> Result<()> {
     let due = |state: &State| match state.log.rule_to_store() {
         Some(rule) => Some(Some(rule.clone())),
@@ -143,11 +146,11 @@ pub(super) async fn change_rule(group: Arc<Supervised>, driver: Arc<Driver>) -> 
     };
     store(&group, &driver.setup, change).await?;
     driver.change(|state| state.log.rule_stored());
-    tracing::info!(group = driver.name(), "the members and the quorum of a replica group are as it is defined");
+    tracing::info!(group = driver.name(), "the members and quorum of a replica group now match its definition");
     Ok(())
 }
 
-/// Empties a member that has left, if it can be reached, and forgets it.
+/// Removes the tables of a former member if it is reachable, and deletes it from the roster.
 pub(super) async fn dismiss(group: Arc<Supervised>, driver: Arc<Driver>, id: SiteId) -> Result<()> {
     // Its site may have been dropped.
     if let Ok(member) = driver.setup.open(id) {
@@ -156,7 +159,8 @@ pub(super) async fn dismiss(group: Arc<Supervised>, driver: Arc<Driver>, id: Sit
     store(&group, &driver.setup, move |roster| roster.left.retain(|site| *site != id)).await.map(drop)
 }
 
-/// Changes the roster, which at first has the rule of the definition. That goes on until it is certain, or the group is stopped.
+/// Updates the roster, creating it with the definition's rule if necessary. Retries until the write succeeds or the
+/// group is stopped.
 pub(super) async fn store(
     group: &Supervised,
     setup: &Arc<Setup>,

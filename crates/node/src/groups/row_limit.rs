@@ -1,9 +1,9 @@
 //! Rejects a row that some member could not store, before it is logged.
 //!
 //! MySQL servers limit the size of a statement, each by its own `max_allowed_packet`. A committed row that exceeds a
-//! follower's limit would keep that follower from applying the log.
+//! follower's limit would prevent that follower from applying the log.
 //!
-//! Invariant: a large row is checked against the current limit of every member that answers, and against the last known
+//! Invariant: a large row is checked against the current limit of every reachable member, and against the last known
 //! limit of the others.
 
 use super::driver::Driver;
@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 /// Rows below this size are not checked. A member that stores the log accepts statements several times as large.
 const SMALL_ROW: usize = 64 << 10;
-/// Upper bounds on what a statement needs besides its values: for each column, and for the table's name and the key.
+/// Upper bounds on a statement's overhead in bytes: per column, and for the table name and key.
 const COLUMN_OVERHEAD: usize = 256;
 const STATEMENT_OVERHEAD: usize = 4096;
 /// How often a member's limit is read, so that it is known when the member goes down.
@@ -33,7 +33,7 @@ pub(super) async fn watch(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     std::future::pending().await
 }
 
-/// Reads a member's limit, or returns the last known one if the member does not answer.
+/// Reads a member's limit, or returns the last known one if the member does not respond.
 async fn refresh(driver: &Driver, member: &Member) -> Option<usize> {
     match timeout(driver.setup.options.patience, member.site.statement_limit()).await {
         Ok(Ok(limit)) => {
@@ -74,7 +74,8 @@ pub(super) async fn check(leader: &Place, table: &Table, changes: &[RowChange]) 
     }
 }
 
-/// An upper bound on the size of a statement that writes the new row. `None` if there is none, or it is small.
+/// Returns an upper bound on the size of a statement that writes the new row. Returns `None` for a deletion or a small
+/// row.
 fn statement_size(table: &Table, change: &RowChange) -> Option<usize> {
     let row: &Row = match change {
         RowChange::Insert(new) | RowChange::Update { new, .. } => new,

@@ -1,6 +1,7 @@
-//! A replica group as a site, at the node that drives it. It is a participant of its own.
+//! Implements the site port for a replica group, on the node that drives it. Each group is a separate participant.
 //!
-//! Invariant: it serves from when its definition is committed until that is dropped, or the node is gone; and only through a leader.
+//! Invariant: a group serves only through a leader, from the commit of its definition until it is dropped or the node
+//! stops.
 
 use super::branch::GroupBranch;
 use super::driver::{State, unavailable};
@@ -26,30 +27,30 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a follower may take to catch up for a read, or for a purge.
+/// Time that a follower has to catch up before a read or after a purge.
 pub(super) const CATCH_UP: Duration = Duration::from_secs(1);
-/// How long an orderly stop waits for the watermarks to be stored.
+/// Time that a clean shutdown waits for the watermarks to be stored.
 const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A group.
+/// A replica group, used as a site.
 pub(crate) struct GroupSite {
     id: SiteId,
     name: String,
     seat: Arc<Seat>,
     supervised: Arc<Supervised>,
-    /// The least of its members'.
+    /// The smallest capacity among the members.
     capacity: Mutex<Option<Capacity>>,
     is_dropped: AtomicBool,
-    /// Whose turn it is among the followers.
+    /// Round-robin counter for follower reads.
     turn: AtomicUsize,
 }
 
 impl GroupSite {
-    /// A group that does not serve yet.
+    /// Creates a group that does not serve yet.
     pub(crate) fn new(definition: &Definition) -> Arc<GroupSite> {
         let supervised = Arc::new(Supervised {
             setup: watch::Sender::new(None),
-            driver: Mutex::new(Err(unavailable(&definition.name, "it has not begun"))),
+            driver: Mutex::new(Err(unavailable(&definition.name, "it has not started"))),
             wanted: watch::Sender::new(None),
             stopped: Default::default(),
             roster: Arc::default(),
@@ -69,7 +70,7 @@ impl GroupSite {
         })
     }
 
-    /// Does what a committed catalog says of the group.
+    /// Starts, reconfigures or stops the group to match a committed catalog.
     pub(crate) fn follow(&self, node: &Setting, catalog: &Arc<Catalog>) {
         *self.supervised.latest_catalog.lock() = catalog.clone();
         let has_begun = self.supervised.setup.borrow().is_some();
@@ -96,20 +97,20 @@ impl GroupSite {
         &self.supervised
     }
 
-    /// Stores the members' watermarks before an orderly stop. If that fails, those of a moment ago remain.
+    /// Stores the members' watermarks before a clean shutdown. On failure, the slightly older stored ones remain.
     pub(crate) async fn record_watermarks(&self) {
         if let Ok(driver) = self.supervised.current_driver() {
             let _ = timeout(RECORD_TIMEOUT, roster::record_once(&self.supervised, &driver)).await;
         }
     }
 
-    /// Ends its driver, for good.
+    /// Stops the group's driver permanently.
     pub(crate) fn stop(&self) {
         self.supervised.stopped.cancel();
         self.seat.clear();
     }
 
-    /// How it is; `None`: it is not part of the catalog in force.
+    /// Returns the group's status, or `None` if it is not in the current catalog.
     pub(crate) fn info(&self) -> Option<GroupInfo> {
         let setup = self.supervised.setup.borrow().clone().filter(|_| !self.is_dropped.load(Ordering::Relaxed))?;
         let driver = self.supervised.driver.lock().clone();
@@ -120,7 +121,7 @@ impl GroupSite {
         })
     }
 
-    /// As [`atoll_ports::cluster::Cluster::elect`].
+    /// Implements [`atoll_ports::cluster::Cluster::elect`].
     pub(crate) async fn elect(&self, policy: Option<&str>) -> Result<GroupElection> {
         election::elect(&*self.leader().await?, policy, &self.supervised.wanted).await
     }
@@ -134,7 +135,7 @@ impl GroupSite {
         Err(self.outage())
     }
 
-    /// Explains why the group has no leader.
+    /// Returns an error that explains why the group has no leader.
     fn outage(&self) -> Error {
         if let Some(error) = self.supervised.blocked_by() {
             return error;
@@ -149,12 +150,13 @@ impl GroupSite {
         unavailable(&self.name, problem.as_deref().unwrap_or("it has no leader"))
     }
 
-    /// The member that leads, or has led last.
+    /// Returns the current or most recent leader.
     fn last_leader(&self) -> Option<Arc<Leader>> {
         self.seat.now().leader
     }
 
-    /// A follower that shows all that is committed, if one does soon.
+    /// Returns a follower that has applied all committed entries, or `None` if the chosen one does not catch up in
+    /// time.
     async fn follower(&self, leader: &Leader) -> Option<Place> {
         let Place { driver, member, .. } = &leader.place;
         let choose = |state: &State| {
@@ -217,11 +219,11 @@ impl Site for GroupSite {
             return GroupBranch::begin(follower, None, BranchOptions { read_only: true, ..options }).await;
         }
         if options.isolation == Isolation::Serializable {
-            // What those have read, only the leader knew at which they ran.
+            // Wait for inherited prepared transactions, because only their original leader tracked their read sets.
             let are_ended = |_: &State| {
                 leader.inherited.iter().all(|name| !leader.prepared.lock().contains_key(name)).then_some(())
             };
-            let late = |_| unavailable(&self.name, "transactions of its last leader are in doubt");
+            let late = |_| unavailable(&self.name, "transactions of its previous leader are in doubt");
             leader
                 .place
                 .ask(async { Ok(timeout(BranchOptions::LOCK_TIMEOUT, leader.place.driver.until(are_ended)).await) })
@@ -238,14 +240,15 @@ impl Site for GroupSite {
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
         let known = self.last_leader().map(|leader| leader.place.member.site.statistics(fragment));
-        // Each member counts for itself, so no two answers promise the same content.
+        // Each member counts modifications separately, so return a new value every time rather than imply unchanged
+        // content.
         FragmentStatistics { modifications: wall_clock().cast_unsigned(), ..known.unwrap_or_default() }
     }
 
-    /// Returns when all members have purged it: one that did so later might meet a new copy there.
+    /// Waits until all members have purged the fragment, because a late purge could delete a new replica on that site.
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
         if self.is_dropped.load(Ordering::Relaxed) {
-            // Its members are purged as sites.
+            // The members of a dropped group are purged as ordinary sites.
             return Ok(());
         }
         let leader = self.leader().await?;
@@ -255,16 +258,18 @@ impl Site for GroupSite {
             .look(|state| (state.those(|_| true).map(|k| k.member.id()).collect::<Vec<_>>(), state.log.committed()));
         let applied =
             timeout(CATCH_UP, try_join_all(members.into_iter().map(|member| driver.applied(member, committed)))).await;
-        applied.ok().and_then(Result::ok).map(drop).ok_or_else(|| unavailable(&self.name, "a member lags"))
+        applied.ok().and_then(Result::ok).map(drop).ok_or_else(|| unavailable(&self.name, "a member is lagging"))
     }
 
     fn answers_queries(&self) -> bool {
-        // Another node's engine gains nothing over this one's here: whoever is far from the driver asks that.
+        // Pushdown to an embedded member gains nothing here, because other nodes already send their queries to the
+        // driver's node.
         self.last_leader().is_some_and(|leader| leader.place.member.site.engine() != SiteEngine::Embedded)
     }
 
     fn statement(&self, query: &SiteQuery) -> Result<String> {
-        let leader = self.last_leader().ok_or_else(|| Error::unsupported("a query at a group without a leader"))?;
+        let leader =
+            self.last_leader().ok_or_else(|| Error::unsupported("cannot query a replica group that has no leader"))?;
         let member = &leader.place.member;
         member.site.statement(&query.clone().map_replicas(|at| Ok::<_, Error>(member.copy(&at)))?)
     }

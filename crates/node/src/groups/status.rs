@@ -1,4 +1,4 @@
-//! What is shown of a group.
+//! Status reporting for replica groups.
 
 use super::driver::{Driver, Known, State};
 use super::leader::Occupancy;
@@ -8,14 +8,14 @@ use atoll_ports::group::{GroupInfo, MemberInfo, Role};
 use atoll_protocol::group::Progress;
 use std::time::Duration;
 
-/// A group of which only the definition is known, and why.
+/// Returns the status of a group for which only the definition is available. `cause` explains why.
 pub(crate) fn unknown(group: &Definition, why: &Error) -> Option<GroupInfo> {
     let options = group.group()?;
     let commit_quorum = options.quorum.size(options.members.len());
     let member = |name: &String| MemberInfo {
         name: name.clone(),
         role: Role::Down,
-        problem: Some("nothing is known of it".to_owned()),
+        problem: Some("its state is unknown".to_owned()),
         stored: 0,
         applied: 0,
         lag: 0,
@@ -41,7 +41,7 @@ pub(crate) fn unknown(group: &Definition, why: &Error) -> Option<GroupInfo> {
     })
 }
 
-/// A group, by its driver or the reason that it has none.
+/// Returns a group's status, given its driver or the reason why it has none.
 pub(super) fn of(setup: &Setup, driver: Result<&Driver, &Error>, seat: &Occupancy) -> Option<GroupInfo> {
     let driver = match driver {
         Ok(driver) => driver,
@@ -52,7 +52,7 @@ pub(super) fn of(setup: &Setup, driver: Result<&Driver, &Error>, seat: &Occupanc
         let (log, leads) = (&state.log, leader.map(|leader| leader.place.member.id()));
         let problem = match leader {
             _ if !log.has_quorum() => Some(too_few(state)),
-            None => Some("a leader is being chosen".to_owned()),
+            None => Some("a leader is being elected".to_owned()),
             Some(_) => None,
         };
         GroupInfo {
@@ -80,7 +80,7 @@ pub(super) fn of(setup: &Setup, driver: Result<&Driver, &Error>, seat: &Occupanc
 
 fn member(state: &State, known: &Known, leads: bool) -> MemberInfo {
     let progress = state.log.progress(known.member.id()).cloned().unwrap_or_default();
-    // The leader has its effects before they are counted as applied.
+    // The leader commits entries locally before they are counted as applied.
     let applied = if leads { state.log.committed() } else { known.applied };
     MemberInfo {
         name: known.member.name.clone(),
@@ -104,7 +104,8 @@ fn member(state: &State, known: &Known, leads: bool) -> MemberInfo {
     }
 }
 
-/// Describes the members of a group that cannot open because some of them have lost data. `None` for any other group.
+/// Describes the members of a group that cannot open because some of them have lost data. Returns `None` for any other
+/// group.
 pub(super) fn too_few_with_data(state: &State) -> Option<String> {
     let rule = state.log.rule();
     if state.log.adopted_from().is_some() || !rule.members.iter().any(|member| state.lacks_data(*member)) {
@@ -114,15 +115,15 @@ pub(super) fn too_few_with_data(state: &State) -> Option<String> {
         let condition = match state.log.progress(known.member.id()) {
             Some(progress) if progress.lacks_data() => "has lost data",
             Some(progress) if progress.is_sealed_voter() => "has its data",
-            _ => "does not answer",
+            _ => "does not respond",
         };
         format!("member \"{}\" {condition}", known.member.name)
     };
     let members: Vec<String> = rule.members.iter().filter_map(|id| state.members.get(id)).map(describe).collect();
-    Some(format!("it needs {} members with their data to open; {}", rule.seal_quorum(), members.join(", ")))
+    Some(format!("it needs {} members with intact data to open; {}", rule.seal_quorum(), members.join(", ")))
 }
 
-/// Why nothing can be committed.
+/// Describes why the group has no quorum.
 pub(super) fn too_few(state: &State) -> String {
     if let Some(cause) = too_few_with_data(state) {
         return cause;
@@ -130,12 +131,12 @@ pub(super) fn too_few(state: &State) -> String {
     let (rule, missing) = (state.log.rule(), state.those(|progress: &Progress| !progress.votes()));
     if state.log.adopted_from().is_none() {
         let silent = missing.filter(|known| known.problem.is_some()).map(|known| known.member.name.as_str());
-        let silent = silent.map(|name| format!("; {name} does not answer")).collect::<String>();
-        return format!("it opens when {} members with their data answer{silent}", rule.seal_quorum());
+        let silent = silent.map(|name| format!("; {name} does not respond")).collect::<String>();
+        return format!("it needs {} reachable members with intact data to open{silent}", rule.seal_quorum());
     }
     let missing: Vec<&str> = missing.map(|known| known.member.name.as_str()).collect();
     format!(
-        "a commit takes {} of its {} members, and these are missing: {}",
+        "a commit requires {} of its {} members, and these are unavailable: {}",
         rule.commit_quorum(),
         rule.members.len(),
         missing.join(", ")

@@ -1,17 +1,18 @@
-//! What a member keeps of its group, in one table of its own: written through the port, so it is the same at every engine.
+//! A member's persistent group state, stored in one table. It is accessed through the site port, so it works the same
+//! on every engine.
 //!
 //! | kind of row | key | body |
 //! |---|---|---|
-//! | promise | | [`Promise`]: whose it is, the epoch, what it counts for, the history, how far the log is trimmed |
+//! | promise | | [`Promise`]: owner, promised epoch, standing, history and trim point |
 //! | applied | | [`Applied`] |
 //! | probe | | a counter that each probe increments |
-//! | mark | epoch, number | nothing |
-//! | definition | fragment | the table by which a copy was made |
+//! | commit marker | epoch, number | empty |
+//! | definition | fragment | the table definition of the replica |
 //! | batch | index, piece | a piece of the batch |
 //! | restore count | | the [`RESTORE_COUNT`] under which the member was built (no row: zero), or [`ROLLED_BACK`] |
 //!
-//! Invariant: whoever changes the log has the lock of the promise, and has found its own epoch there. So a seal comes after all that older epochs do, or
-//! before and they do nothing.
+//! Invariant: a transaction that changes the log has locked the promise row and found its own epoch there. A write from
+//! an older epoch therefore either completes before a seal or has no effect.
 
 use super::entry::{self, Batch, Mark, damaged};
 use crate::rows;
@@ -31,13 +32,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of a row of a batch: well within what servers take in a packet.
+/// Maximum number of bytes of a batch per row, well within the servers' packet limits.
 const PIECE: usize = 256 << 10;
-/// Bytes of batches that are read or stored at a time, unless one is larger.
+/// Number of bytes of batches read or stored at a time, unless a single batch is larger.
 pub(super) const PORTION: usize = 4 << 20;
-/// Rows that are read or deleted at a time.
+/// Number of rows read or deleted at a time.
 const ROWS: usize = 128;
-/// How long a member's own business waits for a lock before it begins anew.
+/// Lock timeout for a member's internal transactions, which are retried.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A restore count that no store has. It marks a member that a probe found rolled back.
 const ROLLED_BACK: u64 = u64::MAX;
@@ -54,7 +55,7 @@ enum Kind {
     RestoreCount,
 }
 
-/// Whose a table is.
+/// The cluster, group and member to which a log table belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     pub(super) cluster: ClusterId,
@@ -62,7 +63,7 @@ pub(super) struct Owner {
     pub(super) member: SiteId,
 }
 
-/// What a member has promised, and knows of its log.
+/// A member's promised epoch and log metadata.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Promise {
     owner: Owner,
@@ -77,36 +78,37 @@ impl Promise {
         match self.epoch.cmp(&epoch) {
             Ordering::Equal => Ok(()),
             Ordering::Greater => Err(fenced()),
-            Ordering::Less => Err(damaged("it has forgotten its promise")),
+            Ordering::Less => Err(damaged("the promised epoch was lost")),
         }
     }
 }
 
-/// How far a member's rows are.
+/// The log position up to which a member's rows are current.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Applied {
-    /// They show all batches up to this one, and of later ones the entries whose marks are there.
+    /// All batches up to this index are applied, as are later entries whose commit markers exist.
     pub(super) index: Index,
-    /// As that batch has it.
+    /// The checkpoint in the header of that batch.
     pub(super) checkpoint: Index,
 }
 
 /// A member's state, read without changing it. The default is that of a member without a log.
 #[derive(Debug, Default)]
 pub(super) struct Inspection {
-    /// The epoch that it has promised.
+    /// The promised epoch.
     pub(super) epoch: Epoch,
     pub(super) log: MemberLog,
     pub(super) applied: Applied,
     pub(super) is_marked_stale: bool,
 }
 
-/// The fragment in which members keep a group's log: sites and fragments have their ids from one space.
+/// Returns the fragment in which members store a group's log. It is unique because sites and fragments share one ID
+/// space.
 pub(crate) fn log_fragment(group: SiteId) -> FragmentId {
     FragmentId(group.0)
 }
 
-/// The table at one member.
+/// The log table on one member.
 pub(super) struct Store {
     site: Arc<dyn Site>,
     at: Replica,
@@ -115,25 +117,26 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn new(site: Arc<dyn Site>, owner: Owner, id: RelationId, group: &str) -> Store {
-        // Only embedded sites need a declared key to refuse a row twice; at servers it would cost a lock of the value.
+        // Only embedded sites need a declared primary key to reject duplicates. On external databases it would cost an
+        // extra value lock.
         let table = table(id, group, site.engine() == SiteEngine::Embedded);
         Store { at: Replica { site: owner.member, fragment: log_fragment(owner.group), table }, site, owner }
     }
 
-    /// A transaction for the member's own business.
+    /// Begins an internal transaction on the member.
     pub(super) async fn begin(&self) -> Result<Arc<dyn Branch>> {
         self.site.begin(BranchOptions { lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() }).await
     }
 
-    /// One that only reads.
+    /// Begins a read-only transaction on the member.
     pub(super) async fn read(&self) -> Result<Arc<dyn Branch>> {
         self.site.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await
     }
 
-    /// Whether the member has the table, with its rows.
+    /// Returns true if the member has an initialized log table.
     ///
     /// # Errors
-    /// `DuplicateTable`: it is another one's.
+    /// `DuplicateTable` if the table belongs to another member or cluster.
     pub(super) async fn exists(&self) -> Result<bool> {
         match self.get::<Promise>(&*self.read().await?, Kind::Promise).await {
             Ok(Some(promise)) => self.check_owner(&promise).map(|()| true),
@@ -143,7 +146,7 @@ impl Store {
         }
     }
 
-    /// Makes the table with an empty log, in a transaction that is left to the caller.
+    /// Creates the table with an empty log. Returns the uncommitted transaction.
     pub(super) async fn create(&self, epoch: Epoch, standing: Standing) -> Result<Arc<dyn Branch>> {
         let branch = self.begin().await?;
         branch.define(&self.at, None).await?;
@@ -171,13 +174,13 @@ impl Store {
             return Ok(());
         }
         let is_ours = promise.owner.cluster == self.owner.cluster;
-        Err(shared_with(if is_ours { "another member" } else { "another Atoll" }))
+        Err(shared_with(if is_ours { "another member" } else { "another Atoll cluster" }))
     }
 
-    /// Promises to refuse older epochs.
+    /// Makes the member promise to reject older epochs, and returns its log state.
     ///
     /// # Errors
-    /// `CoordinatorChanged`: a later one was promised.
+    /// `CoordinatorChanged` if a later epoch was promised.
     pub(super) async fn seal(&self, epoch: Epoch) -> Result<MemberLog> {
         let branch = self.begin().await?;
         let (old, promise) = self.lock::<Promise>(&*branch, Kind::Promise).await?;
@@ -186,7 +189,7 @@ impl Store {
             return Err(fenced());
         }
         self.replace(&*branch, old, &Promise { epoch, ..promise.clone() }).await?;
-        // With the lock, no append is under way.
+        // The lock excludes appends, so a new snapshot sees the end of the log.
         branch.begin_statement();
         let log = self.log(&*branch, promise).await?;
         branch.commit().await?;
@@ -203,7 +206,7 @@ impl Store {
     /// Reads the state of a member that has the table.
     pub(super) async fn inspect(&self) -> Result<Inspection> {
         let branch = self.read().await?;
-        // Before the promise, so that nothing it covers was applied under a later one.
+        // Read this before the promise, so that nothing it covers was applied under a later promise.
         let applied = self.applied(&*branch).await?;
         let promise = self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(lost)?;
         let (epoch, is_marked_stale) = (promise.epoch, self.is_marked_stale(&*branch).await?);
@@ -216,7 +219,7 @@ impl Store {
         Ok(built_under != self.restore_count(branch).await?)
     }
 
-    /// The restore count of the member's store. Only embedded sites keep one.
+    /// Returns the restore count of the member's store. Only embedded sites have one.
     async fn restore_count(&self, branch: &dyn Branch) -> Result<u64> {
         if self.site.engine() != SiteEngine::Embedded {
             return Ok(0);
@@ -232,24 +235,25 @@ impl Store {
         branch.apply(&self.at, changes).await
     }
 
-    /// Makes a sealed member with a complete copy a voter, although it may have lost batches.
+    /// Makes a sealed member with complete rows a voter, although it may have lost batches.
     pub(super) async fn promote(&self, epoch: Epoch) -> Result<()> {
         let Inspection { log, applied, .. } = self.inspect().await?;
         let branch = self.begin().await?;
         self.record_restore_count(&*branch, self.restore_count(&*branch).await?).await?;
         let mut trimmed = log.trimmed;
         if applied.index > log.last {
-            // It was just rebuilt, and never received the batches that its rows show. Its log starts after them.
+            // The member was just rebuilt and never received the batches that its rows reflect. Its log starts after
+            // them.
             trimmed = applied.index;
             self.advance(&*branch, applied, Applied { index: trimmed, checkpoint: trimmed }).await?;
         }
         self.amend(&*branch, epoch, |promise| (promise.standing, promise.trimmed) = (Standing::Voter, trimmed)).await
     }
 
-    /// Has the branch change the log, or the promise, in an epoch.
+    /// Locks the promise and checks its epoch, so that `branch` may change the log or the promise.
     ///
     /// # Errors
-    /// `CoordinatorChanged`: a later one was promised.
+    /// `CoordinatorChanged` if a later epoch was promised.
     async fn enter(&self, branch: &dyn Branch, epoch: Epoch) -> Result<(Row, Promise)> {
         let (row, promise) = self.lock::<Promise>(branch, Kind::Promise).await?;
         promise.check(epoch).map(|()| (row, promise))
@@ -268,7 +272,7 @@ impl Store {
         branch.commit().await.map(drop)
     }
 
-    /// Drops the batches after one, and stores the history of those that will follow.
+    /// Deletes the batches after index `keep`, and stores the history of those that will follow.
     pub(super) async fn align(&self, epoch: Epoch, keep: Index, history: History) -> Result<()> {
         let branch = self.begin().await?;
         self.enter(&*branch, epoch).await?;
@@ -278,7 +282,7 @@ impl Store {
         self.amend(&*branch, epoch, |promise| promise.history = history).await
     }
 
-    /// Stores batches that follow the last one.
+    /// Appends batches to the log.
     pub(super) async fn append(&self, epoch: Epoch, batches: &[Batch]) -> Result<()> {
         let pieces = batches.iter().flat_map(|batch| {
             let piece = |(bytes, piece): (&[u8], u64)| row(Kind::Batch, batch.index, piece, bytes.to_vec());
@@ -291,10 +295,10 @@ impl Store {
         branch.commit().await.map(drop)
     }
 
-    /// Batches from `first` on, up to `last` and about a [`PORTION`]; one at least.
+    /// Returns the batches from `first` to `last`: at least one, and at most about [`MAX_TRANSFER_BYTES`] bytes.
     pub(super) async fn batches(&self, first: Index, last: Index) -> Result<Vec<Batch>> {
         let branch = self.read().await?;
-        // Some engines read ahead whatever is asked for.
+        // Limit the range, because some engines read the whole requested range ahead.
         let mut rows = self.scan(&*branch, whole(batches(first, last.min(first + 1023))))?;
         let (mut found, mut bytes) = (Vec::<Vec<u8>>::new(), 0);
         while let Some(row) = rows.try_next().await? {
@@ -308,12 +312,12 @@ impl Store {
             bytes += piece.len();
         }
         if found.is_empty() {
-            return Err(damaged(format!("it lacks batch {first}")));
+            return Err(damaged(format!("batch {first} is missing")));
         }
         Ok(found.into_iter().zip(first..).map(|(body, index)| Batch { index, body: body.into() }).collect())
     }
 
-    /// Deletes some of the batches after `from` that are trimmed. The answer is up to which none is left.
+    /// Deletes some of the trimmed batches after `from`. Returns the index up to which all are deleted.
     pub(super) async fn collect_garbage(&self, from: Index) -> Result<Index> {
         let branch = self.begin().await?;
         let trimmed = self.get::<Promise>(&*branch, Kind::Promise).await?.map_or(0, |promise| promise.trimmed);
@@ -325,8 +329,10 @@ impl Store {
         Ok(garbage.get(8 * ROWS - 1).map_or(trimmed, |key| number(key, 1) - 1))
     }
 
-    /// Writes, durably, to show that the member can, and still is in this epoch. `previous` is the result of the last
-    /// probe, or 0. A member that has forgotten that probe was rolled back, and is marked stale.
+    /// Makes a durable write to check that the member is writable and still in `epoch`. Returns the new probe count.
+    ///
+    /// `previous` is the result of the last probe, or 0. A member with a lower count was rolled back, and is marked
+    /// stale.
     pub(super) async fn probe(&self, epoch: Epoch, previous: i64) -> Result<i64> {
         let branch = self.begin().await?;
         let old = self.lock_row(&*branch, key(Kind::Probe, 0, 0)).await?.ok_or_else(lost)?;
@@ -336,44 +342,45 @@ impl Store {
         if count < previous {
             self.record_restore_count(&*branch, ROLLED_BACK).await?;
             branch.commit().await?;
-            return Err(damaged("it was rolled back to an older state"));
+            return Err(damaged("the member was rolled back to an older state"));
         }
         self.replace(&*branch, old, &(count + 1)).await?;
         branch.commit().await.map(|_| count + 1)
     }
 
-    /// How far the rows are that a branch sees.
+    /// Returns the applied position that `branch` sees.
     pub(super) async fn applied(&self, branch: &dyn Branch) -> Result<Applied> {
         self.get(branch, Kind::Applied).await?.ok_or_else(lost)
     }
 
-    /// Has the branch move [`Applied`] on, unless somebody else has.
+    /// Advances [`Applied`] in `branch`. Fails if it no longer equals `from`.
     pub(super) async fn advance(&self, branch: &dyn Branch, from: Applied, to: Applied) -> Result<()> {
         let (old, found) = self.lock::<Applied>(branch, Kind::Applied).await?;
         if found != from {
-            return Err(Error::new(ErrorKind::SerializationFailure, "batches were applied meanwhile"));
+            return Err(Error::new(ErrorKind::SerializationFailure, "log batches were applied concurrently"));
         }
         self.replace(branch, old, &to).await
     }
 
-    /// Writes marks. That waits for a transaction which has written one of them, and fails if that commits.
+    /// Inserts commit markers. Waits for any transaction that has inserted one of them, and fails if that transaction
+    /// commits.
     pub(super) async fn mark(&self, branch: &dyn Branch, marks: &[Mark]) -> Result<()> {
         let insert = |mark: &Mark| RowChange::Insert(row(Kind::Mark, mark.epoch, mark.number, vec![]));
         branch.apply(&self.at, marks.iter().map(insert).collect()).await
     }
 
-    /// Deletes marks. The answer is those that were there.
+    /// Deletes commit markers and returns those that existed.
     pub(super) async fn unmark(&self, branch: &dyn Branch, marks: &[Mark]) -> Result<Vec<Mark>> {
         let keys: Vec<_> = marks.iter().map(|mark| key(Kind::Mark, mark.epoch, mark.number)).collect();
         Ok(self.delete_some(branch, &keys).await?.iter().map(|key| mark(key)).collect())
     }
 
-    /// The marks that a branch sees.
+    /// Returns the commit markers that `branch` sees.
     pub(super) async fn marks(&self, branch: &dyn Branch) -> Result<Vec<Mark>> {
         self.scan(branch, keys(all_of(Kind::Mark)))?.map_ok(|key| mark(&key)).try_collect().await
     }
 
-    /// The fragments that a branch sees, each with its table as it was logged.
+    /// Returns the fragments that `branch` sees, each with its logged table definition.
     pub(super) async fn definitions(&self, branch: &dyn Branch) -> Result<Vec<(FragmentId, String)>> {
         let read = |row: Result<Row>| {
             let row = row?;
@@ -382,7 +389,7 @@ impl Store {
         self.scan(branch, whole(all_of(Kind::Definition)))?.map(read).try_collect().await
     }
 
-    /// Notes a fragment's table, or that the fragment is gone. The answer is whether it had one.
+    /// Records a fragment's table definition, or deletes it if `table` is `None`. Returns true if there was one before.
     pub(super) async fn define(&self, branch: &dyn Branch, fragment: FragmentId, table: Option<&str>) -> Result<bool> {
         let old = self.lock_row(branch, key(Kind::Definition, fragment.0.into(), 0)).await?;
         let new = table.map(|table| entry::encode(&table)).transpose()?;
@@ -412,7 +419,7 @@ impl Store {
         branch.apply(&self.at, vec![RowChange::Update { old, new }]).await
     }
 
-    /// Deletes rows that may be large.
+    /// Deletes rows in chunks, because they may be large.
     async fn delete(&self, branch: &dyn Branch, keys: &[Vec<Value>]) -> Result<()> {
         for keys in keys.chunks(ROWS) {
             self.delete_some(branch, keys).await?;
@@ -420,7 +427,7 @@ impl Store {
         Ok(())
     }
 
-    /// Deletes rows in one call. The answer is the keys of those that were there.
+    /// Deletes rows in one call, and returns the keys of those that existed.
     async fn delete_some(&self, branch: &dyn Branch, keys: &[Vec<Value>]) -> Result<Vec<Vec<Value>>> {
         if keys.is_empty() {
             return Ok(vec![]);
@@ -521,12 +528,11 @@ fn fenced() -> Error {
 }
 
 fn lost() -> Error {
-    damaged("it has lost the group's table")
+    damaged("the group's log table is missing")
 }
 
-/// Two that must not have, have their tables in the same place.
+/// Returns the error for a member whose tables are in the same location as another owner's.
 pub(super) fn shared_with(whom: &str) -> Error {
-    Error::new(ErrorKind::DuplicateTable, format!("it keeps its tables in the same place as {whom}")).hint(
-        "Each member needs a server of its own. Several Atolls at one server each need a \"schema\" of their own.",
-    )
+    Error::new(ErrorKind::DuplicateTable, format!("site stores its tables in the same location as {whom}"))
+        .hint("Each member needs its own server. Atoll clusters that share a server each need their own \"schema\".")
 }

@@ -1,4 +1,4 @@
-//! Keeps a driver at work for a group: begins one, and another one when that cannot go on or the definition has changed.
+//! Supervises a group's driver: starts it, and restarts it when it fails or the definition changes.
 //!
 //! Invariant: no two drivers have the same epoch ([`super::epochs`]).
 
@@ -23,10 +23,10 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Before a driver that could not go on is followed by another.
+/// Backoff before restarting a failed driver.
 const RESTART: Backoff = Backoff { first: Duration::from_millis(100), most: Duration::from_secs(2) };
 
-/// What a driver has of its node.
+/// The parts of the node that a driver uses.
 #[derive(Clone)]
 pub(crate) struct Setting {
     pub(crate) sites: Weak<dyn MemberSites>,
@@ -36,12 +36,12 @@ pub(crate) struct Setting {
     pub(crate) me: Incarnation,
 }
 
-/// All that stays the same for a driver.
+/// The immutable configuration of a driver.
 pub(super) struct Setup {
     pub(super) group: Arc<Definition>,
     pub(super) options: GroupOptions,
     pub(super) policy: Policy,
-    /// As the definition lists them.
+    /// The members, in the order of the definition.
     pub(super) members: Vec<SiteId>,
     pub(super) seat: Arc<Seat>,
     catalog: Arc<Catalog>,
@@ -49,28 +49,28 @@ pub(super) struct Setup {
 }
 
 impl Setup {
-    /// That of a group of the catalog.
+    /// Builds the configuration for a group in `catalog`.
     pub(super) fn new(node: Setting, catalog: Arc<Catalog>, group: SiteId, seat: Arc<Seat>) -> Option<Setup> {
         let (members, group) = (catalog.stored_at(group), catalog.sites.get(&group)?.clone());
         let options = group.group()?;
         Some(Setup { policy: options.election.parse().ok()?, group, options, members, seat, catalog, node })
     }
 
-    /// Whether a driver would do the same by both.
+    /// Returns true if a driver would behave the same with either configuration.
     pub(super) fn is_like(&self, other: &Setup) -> bool {
         self.group == other.group
             && self.members.iter().all(|id| self.catalog.sites.get(id) == other.catalog.sites.get(id))
     }
 
-    /// Connections of a driver's own to a member.
+    /// Opens dedicated connections to a member.
     pub(super) fn open(&self, member: SiteId) -> Result<Arc<Member>> {
-        let gone = || unavailable(&self.group.name, format!("its member {member} is no site any more"));
+        let gone = || unavailable(&self.group.name, format!("its member {member} is no longer a site"));
         let (definition, sites) =
             (self.catalog.sites.get(&member).ok_or_else(gone)?, self.node.sites.upgrade().ok_or_else(gone)?);
         Member::open(self.node.cluster, &self.group, definition, |definition| sites.open_member(definition))
     }
 
-    /// Whether a member is in this process, and so ends with the driver.
+    /// Returns true if a member is in this process and therefore stops together with the driver.
     pub(super) fn is_local(&self, member: SiteId) -> bool {
         let is_here = |site: &Arc<Definition>| site.node().is_none_or(|node| node == self.node.me.node);
         self.catalog.sites.get(&member).is_some_and(|site| site.engine == SiteEngine::Embedded && is_here(site))
@@ -80,12 +80,12 @@ impl Setup {
         self.node.term.is_some()
     }
 
-    /// Makes sure that no other node drives the group yet.
+    /// Checks that this node's lease is valid, so that no other node can be driving the group.
     pub(super) fn check_lease(&self) -> Result<()> {
         self.node.term.as_ref().map_or(Ok(()), |term| term.check())
     }
 
-    /// A driver's members, as the definition lists them, and then those that are leaving.
+    /// Returns the driver's members in the order of the definition, followed by those that are leaving.
     pub(super) fn listed<'a>(&self, state: &'a State) -> Vec<&'a Known> {
         let mut known: Vec<&Known> = state.those(|_| true).collect();
         known.sort_by_key(|known| {
@@ -109,23 +109,23 @@ impl Setup {
     }
 }
 
-/// What a group's site and its supervisor share.
+/// State shared by a group's site and its supervisor.
 pub(super) struct Supervised {
-    /// The definition in force.
+    /// The current configuration.
     pub(super) setup: watch::Sender<Option<Arc<Setup>>>,
-    /// The driver, or why there is none.
+    /// The driver, or the reason why there is none.
     pub(super) driver: Mutex<Result<Arc<Driver>>>,
-    /// Who is to lead next.
+    /// The member requested as the next leader.
     pub(super) wanted: watch::Sender<Option<SiteId>>,
     pub(super) stopped: CancellationToken,
     /// Held while the roster is read or stored.
     pub(super) roster: Arc<tokio::sync::Mutex<()>>,
     pub(super) epochs: Arc<Epochs>,
-    /// The latest committed catalog. A [`Setup`] keeps the one with which the group's definition last changed.
+    /// The latest committed catalog. A [`DriverSetup`] holds the catalog in which the group's definition last changed.
     pub(super) latest_catalog: Mutex<Arc<Catalog>>,
     /// An accepted loss that the next driver carries out.
     pub(super) recovery: Mutex<Option<Recovery>>,
-    /// Why the group must not serve although its members answer.
+    /// The reason why the group must not serve although its members are reachable.
     pub(super) blocked: Mutex<Option<Error>>,
 }
 
@@ -158,18 +158,19 @@ impl Supervised {
         *self.blocked.lock() = None;
     }
 
-    /// The error of a group that needs an operator's decision. The hint is `remedy`, followed by the statement to run.
+    /// Returns the error for a group that needs an operator's decision. The hint is `remedy`, followed by the statement
+    /// to run.
     pub(super) fn loss_error(&self, group: &Definition, cause: &str, remedy: &str) -> Error {
         let catalog = self.catalog();
         let mut fragments = catalog.tables.values().flat_map(|table| &table.fragments);
         let fragment = fragments.find(|fragment| fragment.replicas.contains(&group.id));
         unavailable(&group.name, cause).hint(match fragment {
             Some(fragment) => format!("{remedy} with ACCEPT DATA LOSS FOR FRAGMENT {}.", fragment.name),
-            None => format!("The catalog has no table in this group. DROP SITE {} gives it up.", group.name),
+            None => format!("The catalog has no table in this group. Use DROP SITE {} to remove it.", group.name),
         })
     }
 
-    /// The error of a group whose log lacks commits that `member` has.
+    /// Returns the error for a group whose log lacks commits that `member` has.
     pub(super) fn conflict_error(&self, group: &Definition, member: SiteId) -> Error {
         let name = self.catalog().site_name(member);
         let cause = format!(
@@ -221,7 +222,7 @@ pub(super) async fn run(group: Arc<Supervised>, seat: Arc<Seat>) {
     };
     group.stopped.run_until_cancelled(drivers).await;
     *group.driver.lock() = Err(Error::new(atoll_model::ErrorKind::SiteUnavailable, "the replica group is stopped"));
-    // A leader may have taken it at the last moment.
+    // A leader may have been installed at the last moment.
     seat.clear();
 }
 
@@ -320,7 +321,7 @@ fn end_cause(driver: &Driver) -> Error {
     }
 }
 
-/// Runs a driver's tasks until it is over or one of them fails.
+/// Runs a driver's tasks until it stops or one of them fails.
 async fn run_tasks(group: &Arc<Supervised>, driver: &Arc<Driver>, roster: Roster) -> Result<()> {
     let Roster { left, watermarks, reconcile, .. } = roster;
     let ids: Vec<SiteId> = driver.look(|state| state.members.keys().copied().collect());

@@ -1,4 +1,4 @@
-//! What other nodes ask about the copies here.
+//! Handles other nodes' requests about local replicas.
 
 use super::Replicator;
 use super::wire::{Question, decode, encode};
@@ -19,7 +19,7 @@ impl Answerer for Replicator {
             }
             Question::Standing(copy) => {
                 layout.local(copy)?;
-                // It is asked for after each commit that another node has made here.
+                // This request follows every commit that another node makes on this replica.
                 self.wrote();
                 encode(&self.standing_of(copy).await?)
             }

@@ -1,6 +1,6 @@
-//! What follows from one catalog: the fragments of leaderless tables, the sites here, the other nodes.
+//! The layout derived from one catalog: the fragments of leaderless tables, the local sites and the other nodes.
 //!
-//! Invariant: what is kept of a copy or a node is the same object in one layout and the next.
+//! Invariant: the state objects of replicas and nodes are carried over from one layout to the next.
 
 use super::links::Link;
 use super::{CopyId, unavailable};
@@ -18,15 +18,15 @@ use tokio::time::Instant;
 pub(super) struct Layout {
     pub(super) catalog: Option<Arc<Catalog>>,
     pub(super) fragments: HashMap<FragmentId, Placed>,
-    /// For each of those and each site here, whether it has a copy or not.
+    /// State for each pair of leaderless fragment and local site, whether or not the site has a replica.
     pub(super) locals: HashMap<CopyId, Arc<Local>>,
-    /// The nodes of the other sites; none while there is no such fragment.
+    /// Links to the nodes of remote sites. Empty while there are no leaderless fragments.
     pub(super) links: HashMap<NodeId, Arc<Link>>,
-    /// All embedded sites, with their nodes unless they are here.
+    /// All embedded sites, each with its node, or `None` if it is local.
     nodes: BTreeMap<SiteId, Option<NodeId>>,
 }
 
-/// A fragment with its table.
+/// A leaderless fragment with its table.
 #[derive(Clone)]
 pub(super) struct Placed {
     pub(super) table: Arc<Table>,
@@ -34,33 +34,34 @@ pub(super) struct Placed {
     at: usize,
 }
 
-/// A site here, as one that has a copy of a fragment or may stand in.
+/// The state of a local site as a replica or potential stand-in for a fragment.
 pub(super) struct Local {
     pub(super) site: SiteId,
-    /// Held by whoever changes it, but for transactions.
+    /// Held while the replica is changed, except by transactions.
     pub(super) work: Arc<tokio::sync::Mutex<Work>>,
-    /// How far it was at a time of the store. Whether it is stale depends on its place.
+    /// The cached progress and the store time at which it was read. Keyed by the replica's placement, on which
+    /// staleness depends.
     pub(super) known: Mutex<Option<(Place, (Standing, u64))>>,
-    /// Its clock shows the rows that a split or a merge gave it, if there are any.
+    /// True once the replica's clock covers any rows that it received from a split or merge.
     pub(super) is_base_registered: AtomicBool,
     pub(super) received_rows: AtomicU64,
     pub(super) received_bytes: AtomicU64,
 }
 
-/// What is kept between one piece of a copy's upkeep and the next.
+/// State retained between maintenance steps of a replica.
 #[derive(Default)]
 pub(super) struct Work {
     pub(super) floor: Floor,
-    /// The copies that the floor has gone by.
+    /// The replicas from which the floor was computed.
     pub(super) copies: Vec<SiteId>,
-    /// When it was last looked at.
+    /// Time of the last check.
     pub(super) looked: Option<Instant>,
-    /// When something has last failed.
+    /// Time of the last failure.
     pub(super) failed: Option<Instant>,
 }
 
 impl Layout {
-    /// That of the next catalog, at a node of a cluster or in a process by itself.
+    /// Builds the layout for a newer catalog. `me` is `None` on a standalone server.
     pub(super) fn next(&self, catalog: &Arc<Catalog>, me: Option<NodeId>) -> Layout {
         let embedded = catalog.sites.values().filter(|site| site.engine == SiteEngine::Embedded);
         let nodes =
@@ -92,7 +93,7 @@ impl Layout {
         self.nodes.contains_key(&site)
     }
 
-    /// The node of a site, unless that is this one.
+    /// Returns the node of a site, or `None` if the site is local.
     pub(super) fn node_of(&self, site: SiteId) -> Option<NodeId> {
         self.nodes.get(&site).copied().flatten()
     }
@@ -101,7 +102,7 @@ impl Layout {
         self.links.get(&self.node_of(site)?)
     }
 
-    /// Whether a site is here, or its node has answered the last time.
+    /// Returns true if a site is local, or its node responded to the last request.
     pub(super) fn is_up(&self, site: SiteId) -> bool {
         self.link_to(site).is_none_or(|link| link.is_up())
     }
@@ -114,11 +115,13 @@ impl Layout {
         sites.into_iter().map(|site| self.name_of(site)).collect::<Vec<_>>().join(", ")
     }
 
+    /// Returns the fragment and the state of a local replica.
+    ///
     /// # Errors
-    /// `SiteUnavailable`: whoever asks has another catalog.
+    /// `SiteUnavailable` if the requester has a different catalog.
     pub(super) fn local(&self, id: CopyId) -> Result<(&Placed, &Arc<Local>)> {
         let found = self.fragments.get(&id.0).zip(self.locals.get(&id));
-        found.ok_or_else(|| unavailable("a node does not know of a leaderless table yet, or not any more"))
+        found.ok_or_else(|| unavailable("leaderless table is not in the current catalog of the requested node"))
     }
 }
 
@@ -135,7 +138,8 @@ impl Placed {
         Replica { site, fragment: self.id(), table: self.table.clone() }
     }
 
-    /// A copy that is set aside is not waited for: it will not come back as it is.
+    /// Returns a site's placement for this fragment. A stale replica counts as outside, because it must be rebuilt
+    /// before it returns.
     pub(super) fn place(&self, site: SiteId) -> Place {
         match self.fragment() {
             fragment if fragment.replicas.contains(&site) => Place::Serving,
@@ -144,7 +148,7 @@ impl Placed {
         }
     }
 
-    /// Whether changes travel from one site to another. The topology is for copies that serve.
+    /// Returns true if changes flow from `from` to `to`. The topology restricts only flows between serving replicas.
     pub(super) fn leads(&self, from: SiteId, to: SiteId) -> bool {
         let serving = &self.fragment().replicas;
         !serving.contains(&from) || !serving.contains(&to) || self.options.topology.leads(from, to, serving)

@@ -1,6 +1,8 @@
-//! Telling another node how far the copies here are. Its answers show whether it can be reached, and what its clock says.
+//! Reports the progress of local replicas to another node. The responses show whether that node is reachable, and its
+//! clock offset.
 //!
-//! Invariant: all is told again every second, so nothing depends on one message, nor on the other node's memory.
+//! Invariant: the full state is resent every second, so correctness depends neither on a single message nor on the
+//! other node's memory.
 
 use super::layout::Layout;
 use super::wire::Question;
@@ -15,30 +17,30 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The first change is told at once; those that follow gather for so long.
+/// Time for which further changes are batched. The first change is sent immediately.
 pub(super) const GATHER: Duration = Duration::from_millis(50);
 
-/// Without changes, a node is asked after so long.
+/// Heartbeat interval when there are no changes.
 const QUIET: Duration = Duration::from_millis(200);
 
-/// All is told again after so long.
+/// Interval between reports of the full state.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// A node that has not answered by then is down.
+/// Time without a response after which a node is considered down.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// Microseconds by which a node's clock may be ahead of the others'.
+/// Maximum time by which a node's clock may be ahead of the others, in microseconds.
 const MOST_AHEAD: i64 = 24 * 3600 * 1_000_000;
 
-/// What is known of another node.
+/// The observed state of another node.
 #[derive(Default)]
 pub(super) struct Link(watch::Sender<Seen>);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Seen {
-    /// `None`: it has not been tried yet.
+    /// `None` before the first request has completed.
     is_up: Option<bool>,
-    /// Microseconds by which its clock is ahead of this node's.
+    /// Microseconds by which the node's clock is ahead of this node's.
     ahead: Option<i64>,
 }
 
@@ -47,14 +49,14 @@ impl Link {
         self.0.borrow().is_up != Some(false)
     }
 
-    /// Resolves when it is found to be down, from now on.
+    /// Resolves the next time that the node is found to be down.
     pub(super) async fn fails(&self) {
         let mut seen = self.0.subscribe();
         while seen.changed().await.is_ok() && self.is_up() {}
     }
 }
 
-/// Tells a node until it has no site any more.
+/// Sends progress reports to a node until it has no sites left.
 pub(super) async fn run(replicator: Weak<Replicator>, node: NodeId, link: Arc<Link>, mut changed: watch::Receiver<()>) {
     let (mut told, mut all_told) = (HashMap::new(), None::<Instant>);
     loop {
@@ -77,13 +79,14 @@ pub(super) async fn run(replicator: Weak<Replicator>, node: NodeId, link: Arc<Li
         }
         drop(replicator);
         sleep(GATHER).await;
-        // Either way it is time.
+        // Send the next report after either a change or the timeout.
         let _ = timeout(QUIET, changed.changed()).await;
     }
 }
 
 impl Replicator {
-    /// How far each copy here is, and each site that may stand in. What is left of a copy that has moved away is nobody's business.
+    /// Returns the progress of each local replica and potential stand-in. Leftovers of a replica that has moved away
+    /// are not reported.
     fn standings(&self, layout: &Layout) -> impl Iterator<Item = (CopyId, Standing)> {
         layout.locals.keys().filter_map(|id| {
             let (placed, local) = layout.local(*id).ok()?;
@@ -95,7 +98,7 @@ impl Replicator {
         })
     }
 
-    /// Another node has said how far its copies are.
+    /// Records the progress that another node has reported for its replicas.
     pub(super) fn hear(&self, standings: Vec<(CopyId, Standing)>) {
         let (layout, mut heard) = (self.layout.load(), self.heard.write());
         let is_known = |(fragment, site): &CopyId| layout.fragments.contains_key(fragment) && layout.has(*site);
@@ -109,16 +112,17 @@ impl Replicator {
         }
     }
 
-    /// Refuses to write at a site whose clock is far ahead: what it writes would win every conflict until that time has come.
+    /// Rejects a write on a site whose clock is far ahead, because its writes would win every conflict until the other
+    /// clocks catch up.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`.
+    /// `NotInPrerequisiteState` if the clock is too far ahead.
     pub(crate) async fn check_clock(&self, site: SiteId) -> Result<()> {
         let layout = self.layout.load_full();
         let mut clocks = vec![0];
         for link in layout.links.values() {
             if link.0.borrow().is_up.is_none() {
-                // The sender is in the link, so this ends with the first attempt.
+                // The link owns the sender, so this wait ends when the first request completes.
                 let _ = timeout(SILENCE, link.0.subscribe().wait_for(|seen| seen.is_up.is_some())).await;
             }
             clocks.extend(link.0.borrow().ahead);
@@ -130,21 +134,21 @@ impl Replicator {
             return Ok(());
         }
         let (name, hours) = (layout.name_of(site), ahead / 3_600_000_000);
-        let message = format!("the clock of site \"{name}\" is {hours} hours ahead of the other nodes'");
+        let message = format!("the clock of site \"{name}\" is {hours} hours ahead of the other nodes");
         Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
-            .detail("What it writes to a leaderless table would win all conflicts until then.")
-            .hint("Set the clock right, or write at another node."))
+            .detail("Its writes to a leaderless table would win all conflicts until the other clocks catch up.")
+            .hint("Correct the clock, or write through another node."))
     }
 
-    /// Makes sure that these nodes know leaderless tables, as far as they answer.
+    /// Checks that the reachable nodes among `nodes` support leaderless tables.
     ///
     /// # Errors
-    /// `NotSupported`.
+    /// `NotSupported` if one of them runs an older release.
     pub(crate) async fn check_versions(&self, nodes: impl Iterator<Item = NodeId>) -> Result<()> {
         for node in nodes {
             let answer = self.ask::<i64>(node, &Question::Tell(vec![]), SILENCE).await;
             if answer.is_err_and(|error| error.kind() == ErrorKind::NotSupported) {
-                return Err(Error::unsupported(format!("node {node} does not know leaderless tables"))
+                return Err(Error::unsupported(format!("node {node} does not support leaderless tables"))
                     .hint("Upgrade all nodes first."));
             }
         }

@@ -1,10 +1,18 @@
-//! What has the copies of leaderless tables follow each other: one [`Replicator`] in each process.
+//! Replication of leaderless tables. Each process has one [`Replicator`], which drives [`atoll_protocol::leaderless`].
 //!
-//! It drives [`atoll_protocol::leaderless`]. `links` tells other nodes how far the copies here are; `upkeep` has each do what follows from that; `transfer` brings changes from one
-//! copy to another; `quorum` is what transactions ask for; `answers` what other nodes do; `report` what the views do.
-//! `recovery` rebuilds replicas that have lost data, and `requests` passes request ids on in splits and merges.
+//! | module | purpose |
+//! |---|---|
+//! | `links` | reports the progress of local replicas to other nodes |
+//! | `maintenance` | runs the maintenance of each local replica |
+//! | `transfer` | transfers changes between replicas |
+//! | `quorum` | read and write quorums for transactions |
+//! | `rpc` | handles requests from other nodes |
+//! | `report` | data for the system views |
+//! | `recovery` | rebuilds replicas that have lost data |
+//! | `requests` | passes request IDs on during splits and merges |
 //!
-//! Invariant: it belongs to no term. It goes on by the newest catalog that it was given, with whichever nodes it reaches.
+//! Invariant: the replicator is independent of terms. It uses the newest catalog that it has received, and works with
+//! whichever nodes are reachable.
 
 mod answers;
 mod layout;
@@ -30,39 +38,40 @@ use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// A fragment and a site that has a copy of it, or may stand in for one.
+/// Identifies a replica or a stand-in by fragment and site.
 pub(crate) type CopyId = (FragmentId, SiteId);
 
-/// The way to the other nodes of a cluster.
+/// The connection to the other nodes of a cluster.
 pub struct Peers {
-    /// This node.
+    /// This node's ID.
     pub me: NodeId,
-    /// How they are reached.
+    /// The transport used to reach other nodes.
     pub transport: Arc<dyn Transport>,
-    /// Where a node listens.
+    /// Returns the address at which a node listens.
     pub address: Box<dyn Fn(NodeId) -> Option<String> + Send + Sync>,
 }
 
-/// The copies of leaderless tables in this process, and what is known of the others.
+/// Manages this process's replicas of leaderless tables and tracks the progress of remote replicas.
 pub struct Replicator {
     this: Weak<Replicator>,
     store: Arc<dyn LeaderlessStore>,
-    /// `None`: all sites are this process's.
+    /// `None` if all sites are in this process.
     peers: Option<Peers>,
     layout: ArcSwap<Layout>,
     /// Held while the layout is replaced.
     following: Mutex<()>,
-    /// What other nodes have said of their copies. At most one entry for each fragment and site of the layout.
+    /// The progress that other nodes have reported for their replicas. Has at most one entry per fragment and site of
+    /// the layout.
     heard: RwLock<HashMap<CopyId, Standing>>,
-    /// A copy here has changed.
+    /// Signalled when a local replica changes.
     changed: watch::Sender<()>,
-    /// Something was heard.
+    /// Signalled when another node reports progress.
     news: watch::Sender<()>,
     stop: CancellationToken,
 }
 
 impl Replicator {
-    /// One that does nothing until a catalog has a leaderless table.
+    /// Creates a replicator, which is idle until a catalog contains a leaderless table.
     pub fn new(store: Arc<dyn LeaderlessStore>, peers: Option<Peers>) -> Arc<Replicator> {
         Arc::new_cyclic(|this| Replicator {
             this: this.clone(),
@@ -77,12 +86,12 @@ impl Replicator {
         })
     }
 
-    /// Ends its work in the background.
+    /// Stops the background tasks.
     pub fn stop(&self) {
         self.stop.cancel();
     }
 
-    /// A catalog is in force.
+    /// Switches to `catalog` if it is newer than the current one.
     pub fn follow(&self, catalog: &Arc<Catalog>) {
         let _following = self.following.lock();
         let before = self.layout.load_full();
@@ -101,7 +110,8 @@ impl Replicator {
             self.spawn(links::run(self.this.clone(), *node, link.clone(), self.changed.subscribe()));
         }
         for (id, local) in before.locals.iter().filter(|(id, _)| !layout.locals.contains_key(id)) {
-            // Copies are purged with their fragment; of stand-ins the catalog knows nothing.
+            // Discard stand-ins explicitly. Replicas are purged with their fragment, but the catalog does not list
+            // stand-ins.
             if let Some(placed) = before.fragments.get(&id.0).filter(|placed| placed.place(id.1) == Place::Outside)
                 && self.standing(placed, local).is_ok_and(|standing| standing.role == Role::StandIn)
             {
@@ -117,15 +127,15 @@ impl Replicator {
     }
 
     fn handle(&self) -> Arc<Replicator> {
-        self.this.upgrade().expect("a replicator is only ever handed out in its Arc, and self is borrowed from it")
+        self.this.upgrade().expect("a replicator exists only inside an Arc, from which self is borrowed")
     }
 
-    /// How far a copy here is.
+    /// Returns the progress of a local replica.
     fn standing(&self, placed: &Placed, local: &Local) -> Result<Standing> {
         self.timed_standing(placed, local).map(|(standing, _)| standing)
     }
 
-    /// The same, and a time of the store at which it was so.
+    /// Returns the progress of a local replica and the store time at which it was read.
     fn timed_standing(&self, placed: &Placed, local: &Local) -> Result<(Standing, u64)> {
         let at = placed.replica(local.site);
         let changed = self.store.unchanged_since(&at)?;
@@ -139,7 +149,7 @@ impl Replicator {
         Ok(read)
     }
 
-    /// How far a copy is, as far as that is known without asking.
+    /// Returns the last known progress of a replica, without contacting other nodes.
     fn known(&self, layout: &Layout, id: CopyId) -> Option<Standing> {
         match layout.local(id) {
             Ok((placed, local)) => self.standing(placed, local).ok(),
@@ -147,7 +157,7 @@ impl Replicator {
         }
     }
 
-    /// The other copies of a fragment, and its stand-ins, as the site sees them.
+    /// Returns the other replicas and stand-ins of a fragment, from the perspective of `site`.
     fn others(&self, layout: &Layout, placed: &Placed, site: SiteId) -> Vec<Other> {
         let other = |other: SiteId| {
             let (place, standing) = (placed.place(other), self.known(layout, (placed.id(), other)));

@@ -1,8 +1,9 @@
-//! What transactions ask of the copies: quorums, sessions, and that all are the same.
+//! Read and write quorums, session guarantees and convergence for leaderless tables.
 //!
-//! Each of these is one thing: a copy is to have what a clock covers. It asks for that at once, where it would have done so a little later by itself.
+//! All of them reduce to one operation: making a replica catch up to a given clock. The replica then immediately pulls
+//! the changes that background replication would have fetched a little later.
 //!
-//! Invariant: only copies that serve count towards a quorum, and stand-ins where the table says so.
+//! Invariant: only serving replicas count towards a quorum, plus stand-ins if the table allows a sloppy quorum.
 
 use super::layout::{Layout, Placed};
 use super::transfer::not_whole;
@@ -17,22 +18,25 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How long a copy may take to get what is waited for.
+/// Time that a replica has to catch up to a required clock.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Before a copy asks again.
+/// Delay before a replica retries a pull.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How often copies are brought up to each other before it is given up that they become the same. A merge may write: a lost update, an increment that is taken back.
+/// Maximum number of synchronization rounds before convergence fails. Several may be needed because a merge can itself
+/// write, for example to record a lost update or undo an increment.
 const ROUNDS: usize = 8;
 
 impl Replicator {
-    /// Whether a fragment is in the catalog that is in force. Of one that its own transaction has made there is nothing to know or ask.
+    /// Returns true if the fragment is in the current catalog. A fragment created by an uncommitted transaction has no
+    /// replication state.
     pub(crate) fn knows(&self, fragment: FragmentId) -> bool {
         self.layout.load().fragments.contains_key(&fragment)
     }
 
-    /// The copies of a fragment that can be used, as far as is known. If there are such here, the first of them alone: so this process has no conflicts with itself.
+    /// Returns the replicas of a fragment that are believed to be usable. If any is local, returns only the first local
+    /// one, so that this process's writes never conflict with each other.
     pub(crate) fn usable(&self, fragment: &Fragment) -> Vec<SiteId> {
         let layout = self.layout.load();
         let is_usable = |site: &SiteId| self.is_usable(&layout, (fragment.id, *site));
@@ -42,18 +46,20 @@ impl Replicator {
         if here.is_empty() { fragment.replicas.iter().copied().filter(is_usable).collect() } else { here }
     }
 
-    /// Whether a replica is neither down nor stale, as far as is known.
+    /// Returns true unless a replica is known to be down or stale.
     fn is_usable(&self, layout: &Layout, copy: CopyId) -> bool {
         layout.is_up(copy.1) && self.known(layout, copy).is_none_or(|standing| standing.role != Role::Void)
     }
 
-    /// How far a copy is, as far as that is known without asking.
+    /// Returns the last known progress of a replica, without contacting other nodes.
     pub(crate) fn last_known(&self, copy: CopyId) -> Option<Standing> {
         self.known(&self.layout.load(), copy)
     }
 
+    /// Checks that a replica is not known to be stale.
+    ///
     /// # Errors
-    /// `SiteUnavailable`: the copy is known to be void.
+    /// `SiteUnavailable` if it is.
     pub(crate) fn check_not_void(&self, copy: CopyId) -> Result<()> {
         let layout = self.layout.load();
         let is_void = self.known(&layout, copy).is_some_and(|standing| standing.role == Role::Void);
@@ -64,7 +70,8 @@ impl Replicator {
             .map_or(Ok(()), |placed| Err(not_whole(&layout, placed, copy.1)))
     }
 
-    /// Whether all copies of a fragment are known to have something. When a fragment was dropped or split, they had everything.
+    /// Returns true if all replicas of a fragment are known to cover `clock`. Also true for a fragment that was dropped
+    /// or split, because its replicas had converged by then.
     pub(crate) fn is_everywhere(&self, fragment: FragmentId, clock: &Clock) -> bool {
         let layout = self.layout.load();
         let has = |site: &SiteId| self.known(&layout, (fragment, *site)).is_some_and(|s| s.clock.covers(clock));
@@ -72,15 +79,15 @@ impl Replicator {
             || layout.fragments.get(&fragment).is_none_or(|placed| placed.fragment().replicas.iter().all(has))
     }
 
-    /// A transaction has written at a copy here.
+    /// Signals that a transaction has written to a local replica.
     pub(crate) fn wrote(&self) {
         self.changed.send_replace(());
     }
 
-    /// How far a copy is now.
+    /// Returns the current progress of a replica, contacting its node if necessary.
     ///
     /// # Errors
-    /// `SiteUnavailable`, also if it is not whole.
+    /// `SiteUnavailable` if the replica is unreachable or incomplete.
     pub(crate) async fn standing_of(&self, copy: CopyId) -> Result<Standing> {
         let layout = self.layout.load_full();
         if let Some(node) = layout.node_of(copy.1) {
@@ -100,10 +107,11 @@ impl Replicator {
         }
     }
 
-    /// Has a copy get all that a read quorum has, and what a session has seen. `None`: there was nothing to demand.
+    /// Makes a replica catch up with a read quorum and with `seen`, the session's clock. Returns `None` if nothing was
+    /// required.
     ///
     /// # Errors
-    /// `SiteUnavailable`.
+    /// `SiteUnavailable` if there is no read quorum or the replica cannot catch up.
     pub(crate) async fn catch_up(&self, copy: CopyId, seen: Clock) -> Result<Option<Standing>> {
         let layout = self.layout.load_full();
         let Some(placed) = layout.fragments.get(&copy.0) else { return Ok(None) };
@@ -115,7 +123,7 @@ impl Replicator {
         while sources.len() + 1 < quorum {
             let Some((site, answer)) = asked.next().await else {
                 let silent = layout.names(others.filter(|site| !sources.contains(site)));
-                return Err(too_few(placed, "read_quorum", quorum).detail(format!("No answer from {silent}.")));
+                return Err(too_few(placed, "read_quorum", quorum).detail(format!("No response from {silent}.")));
             };
             if let Ok(standing) = answer {
                 need.join(&standing.clock);
@@ -128,10 +136,10 @@ impl Replicator {
         self.reach(Reach { copy, need, sources, stands_in: false }).await.map(Some)
     }
 
-    /// Makes sure that enough copies can be reached for a write at one of them.
+    /// Checks that enough replicas are reachable for a write on `replica` to reach its quorum.
     ///
     /// # Errors
-    /// `SiteUnavailable`.
+    /// `SiteUnavailable` if too few are reachable.
     pub(crate) fn check_write_quorum(&self, copy: CopyId) -> Result<()> {
         let layout = self.layout.load();
         let Some(placed) = layout.fragments.get(&copy.0).filter(|placed| placed.options.write_quorum > 1) else {
@@ -143,29 +151,29 @@ impl Replicator {
         }
         let down = layout.names(acks.missing().filter(|site| !acks.asked().contains(&(*site, false))));
         let error = too_few(placed, "write_quorum", placed.options.write_quorum as usize);
-        Err(error.detail(format!("Nothing is written. Down: {down}.")))
+        Err(error.detail(format!("Nothing was written. Unavailable sites: {down}.")))
     }
 
     fn acks(&self, layout: &Layout, placed: &Placed, origin: SiteId) -> Acks {
         let copies = placed.fragment().replicas.iter().filter(|site| **site != origin);
         let copies: Vec<_> = copies.map(|site| (*site, self.is_usable(layout, (placed.id(), *site)))).collect();
         let is_spare = |site: &SiteId| {
-            // One that fails together with a copy stands in for nothing.
+            // A site on the same node as a replica would fail together with it, so it is no use as a stand-in.
             let shares_node =
                 |copy: SiteId| copy == *site || (self.peers.is_some() && layout.node_of(copy) == layout.node_of(*site));
             placed.options.sloppy_quorum && layout.is_up(*site) && !placed.fragment().copies().any(shares_node)
         };
         let mut spare: Vec<SiteId> = layout.sites().filter(is_spare).collect();
-        // The same one for a fragment each time, and not the same for all.
+        // Choose the same stand-in for a fragment every time, but spread different fragments over the sites.
         let turn = placed.id().0 as usize % spare.len().max(1);
         spare.rotate_left(turn);
         Acks::new(placed.options.write_quorum as usize, origin, &copies, spare)
     }
 
-    /// Waits until a write quorum has what a copy has of a clock.
+    /// Waits until a write quorum has the changes of the origin replica up to clock `need`.
     ///
     /// # Errors
-    /// `StatementCompletionUnknown`.
+    /// `StatementCompletionUnknown` if the quorum is not reached in time.
     pub(crate) async fn spread(&self, (fragment, origin): CopyId, need: Clock) -> Result<Achieved> {
         let layout = self.layout.load_full();
         let Some(placed) = layout.fragments.get(&fragment).filter(|placed| placed.options.write_quorum > 1) else {
@@ -192,15 +200,17 @@ impl Replicator {
         let message =
             format!("a write to table \"{}\" is committed, but has not reached its quorum", placed.table.name);
         Err(Error::new(ErrorKind::StatementCompletionUnknown, message)
-            .detail(format!("Written at {written}; {silent} has not answered, and will follow."))
-            .hint("It is not undone. With atoll.request_id it can be tried again without counting twice.")
+            .detail(format!(
+                "The write is stored on {written}. There was no response from {silent}, which will catch up later."
+            ))
+            .hint("The write is not rolled back. With atoll.request_id, it can be retried without being applied twice.")
             .indeterminate())
     }
 
-    /// Has all copies of a fragment, which nobody writes meanwhile, be the same.
+    /// Synchronizes the given replicas of a fragment until they are equal. The caller must block writers.
     ///
     /// # Errors
-    /// `SiteUnavailable`.
+    /// `SiteUnavailable` if a replica is unreachable or the replicas do not converge.
     pub async fn settle(&self, fragment: FragmentId, sites: &[SiteId]) -> Result<()> {
         for _ in 0..ROUNDS {
             let standings = try_join_all(sites.iter().map(|site| self.standing_of((fragment, *site)))).await?;
@@ -215,10 +225,10 @@ impl Replicator {
                 return Ok(());
             }
         }
-        Err(unavailable("the copies of a leaderless table keep changing"))
+        Err(unavailable("the replicas of a leaderless table did not converge"))
     }
 
-    /// Waits until a copy has what is needed.
+    /// Waits until a replica covers the requested clock.
     pub(super) async fn reach(&self, reach: Reach) -> Result<Standing> {
         let layout = self.layout.load_full();
         if let Some((node, link)) = layout.node_of(reach.copy.1).zip(layout.link_to(reach.copy.1)) {
@@ -233,17 +243,22 @@ impl Replicator {
         }
         let (placed, site) = (layout.local(reach.copy)?.0, reach.copy.1);
         let this = self.handle();
-        // In a task of its own: a transfer goes on when nobody waits for it any more.
+        // Use a separate task, so that the transfer continues if the caller stops waiting.
         let getting = tokio::spawn(async move { this.get(reach).await });
         let cause = match timeout(PATIENCE, getting).await {
             Ok(Ok(Ok(standing))) => return Ok(standing),
             Ok(Ok(Err(error))) => error.message().to_owned(),
             Ok(Err(panic)) => return Err(Error::internal(panic.to_string())),
-            Err(_) => "it takes too long".to_owned(),
+            Err(_) => "timed out".to_owned(),
         };
         let (fragment, site) = (&placed.fragment().name, layout.name_of(site));
-        Err(unavailable(format!("the copy of fragment \"{fragment}\" at site \"{site}\" cannot catch up: {cause}"))
-            .hint("atoll.leaderless_copies shows how far each copy is. RESET atoll.session_clock does without what the session has seen."))
+        Err(unavailable(format!(
+            "the replica of fragment \"{fragment}\" on site \"{site}\" could not catch up: {cause}"
+        ))
+        .hint(
+            "atoll.leaderless_copies shows the progress of each replica. Use RESET atoll.session_clock to read without \
+the session guarantees.",
+        ))
     }
 
     fn has_reached(&self, layout: &Layout, reach: &Reach) -> Result<Option<Standing>> {
@@ -253,10 +268,10 @@ impl Replicator {
         Ok((counts && standing.clock.covers(&reach.need)).then_some(standing))
     }
 
-    /// Asks the sources in turn, and then whoever is heard to have more.
+    /// Pulls from each requested source in turn, and then from any replica known to be ahead.
     async fn get(&self, reach: Reach) -> Result<Standing> {
         let deadline = Instant::now() + PATIENCE - Duration::from_millis(100);
-        let mut failure = unavailable("no copy that can be reached has what it lacks");
+        let mut failure = unavailable("no reachable replica has the missing changes");
         for attempt in 0.. {
             let layout = self.layout.load_full();
             let (placed, local) = layout.local(reach.copy)?;
@@ -270,7 +285,7 @@ impl Replicator {
                 failure = self.carry_out(&layout, placed, local, next).await.err().unwrap_or(failure);
             }
             drop(work);
-            // Not behind all who have come meanwhile.
+            // Check now, rather than queue for the lock behind callers that have arrived in the meantime.
             if let Some(standing) = self.has_reached(&layout, &reach)? {
                 return Ok(standing);
             }
@@ -284,7 +299,7 @@ impl Replicator {
         Err(failure)
     }
 
-    /// What a copy does to get what is needed, from a source if there is one.
+    /// Returns the next action by which a replica catches up, preferring `source` if it is given.
     fn towards(&self, layout: &Layout, placed: &Placed, reach: &Reach, source: Option<SiteId>) -> Result<Option<Next>> {
         let (site, own) = (reach.copy.1, self.standing(placed, layout.local(reach.copy)?.1)?);
         let since = |source| Next::Ask(source, Asked::Since(own.clock.clone()));
@@ -306,7 +321,7 @@ impl Replicator {
 
 fn too_few(placed: &Placed, option: &str, quorum: usize) -> Error {
     let (fragment, table) = (&placed.fragment().name, &placed.table.name);
-    unavailable(format!("too few copies of fragment \"{fragment}\" can be reached for {option} = {quorum}"))
-        .hint(format!("ALTER TABLE … SET ({option} = …) lowers it, where a majority of the nodes is."))
+    unavailable(format!("too few replicas of fragment \"{fragment}\" are reachable for {option} = {quorum}"))
+        .hint(format!("To lower the quorum, run ALTER TABLE … SET ({option} = …) on a node that reaches a majority."))
         .table(table)
 }

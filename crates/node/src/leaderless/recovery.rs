@@ -1,7 +1,7 @@
-//! Recovery of replicas that have lost data: rebuilding them from good ones, or accepting the loss if none is left.
+//! Recovery of replicas that have lost data: rebuilds them from good replicas, or accepts the loss if none is left.
 //!
-//! Invariant: a stale replica serves again only with everything that the good replicas had when its rebuild began. It
-//! may have acknowledged any of those writes, so read quorums rely on it for them.
+//! Invariant: a stale replica serves again only once it has everything that the good replicas had when its rebuild
+//! began. It may have acknowledged any of those writes, so read quorums rely on it for them.
 
 use super::layout::{Layout, Local, Placed};
 use super::wire::{Question, Reach};
@@ -13,15 +13,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long one replica may take to collect the rows of the others.
+/// Timeout for one replica to collect the rows of the others.
 const SALVAGE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// How long the other replicas are then waited for. Their rebuild continues in the background.
+/// Time to wait for the other replicas after a salvage. Their rebuild continues in the background.
 const REBUILD_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Replicator {
-    /// Makes a replica stale, wherever it is.
+    /// Marks a local or remote replica as stale.
     pub(crate) async fn invalidate(&self, copy: CopyId) -> Result<()> {
         let layout = self.layout.load_full();
         if let Some(node) = layout.node_of(copy.1) {
@@ -51,7 +51,7 @@ impl Replicator {
             let (name, site) = (&placed.fragment().name, layout.name_of(down.site));
             return Err(unavailable(format!("cannot accept the loss of fragment \"{name}\""))
                 .detail(format!("Its replica at site \"{site}\" cannot be reached, and may have the data."))
-                .hint("Start that node, or give it up with REMOVE NODE.")
+                .hint("Start that node, or remove it with REMOVE NODE.")
                 .table(&placed.table.name));
         }
         let stale: Vec<(SiteId, Standing)> = copies.into_iter().map(|copy| (copy.site, copy.standing)).collect();
@@ -91,11 +91,11 @@ impl Replicator {
             return Ok(());
         }
         for (site, theirs) in stale {
-            // A replica below the floor has nothing new, but has rows whose tombstones are forgotten here.
+            // Skip a replica below the floor. It has nothing new, and it has rows whose tombstones were purged here.
             if site != local.site && theirs.role == Role::Void && theirs.horizon.covers(&own.floor) {
                 self.pull_stale(&layout, placed, local, site).await?;
             }
-            // What was heard before that replica's restart would make this one void again.
+            // Replace the progress reported before that replica's restart, which would make this one stale again.
             self.hear(vec![((copy.0, site), theirs)]);
         }
         self.store.accept_loss(&placed.replica(local.site)).await?;
@@ -105,7 +105,7 @@ impl Replicator {
         Ok(())
     }
 
-    /// Rebuilds a stale serving replica from `source`. The caller holds its `Work`.
+    /// Rebuilds a stale serving replica from `source`. The caller must hold its maintenance lock.
     pub(super) async fn rebuild(&self, layout: &Layout, placed: &Placed, local: &Local, source: SiteId) -> Result<()> {
         let (mut need, mut sources) = (Clock::default(), vec![]);
         for other in self.others(layout, placed, local.site) {
@@ -127,14 +127,14 @@ impl Replicator {
         Ok(())
     }
 
-    /// Whether a replica may have rows from a split or a merge that its clock does not show yet.
+    /// Returns true if a replica may have rows from a split or merge that its clock does not cover yet.
     pub(super) fn may_have_base_rows(&self, placed: &Placed, local: &Local) -> bool {
         placed.table.splitting.generation > 0
             && !local.is_base_registered.load(Ordering::Relaxed)
             && self.standing(placed, local).is_ok_and(|own| placed.place(local.site).is_whole(own.role))
     }
 
-    /// Enters such rows in the replica's clock. The caller holds its `Work`.
+    /// Adds rows from a split or merge to the replica's clock. The caller must hold its maintenance lock.
     pub(super) async fn register_base_rows(&self, placed: &Placed, local: &Local) -> Result<()> {
         if self.may_have_base_rows(placed, local) && self.store.register_base_rows(&placed.replica(local.site)).await? {
             local.is_base_registered.store(true, Ordering::Relaxed);
@@ -144,7 +144,7 @@ impl Replicator {
     }
 }
 
-/// The serving replica that has missed the fewest forgotten deletions, and among those the one with the latest writes.
+/// Returns the serving replica that has missed the fewest purged deletions and, among those, has the most writes.
 fn most_recent(placed: &Placed, stale: &[(SiteId, Standing)]) -> Option<SiteId> {
     let rank = |own: &Standing| {
         let floors = stale.iter().filter(|(_, theirs)| own.horizon.covers(&theirs.floor)).count();

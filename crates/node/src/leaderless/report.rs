@@ -1,4 +1,5 @@
-//! What the views show: every copy as its own node knows it, and the lost updates that any site has.
+//! Data for the system views: the state of each replica as reported by its node, and the lost updates recorded on any
+//! site.
 
 use super::Replicator;
 use super::layout::Layout;
@@ -14,11 +15,11 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// An answer has no more lost updates once it has so many bytes.
+/// Size in bytes at which a page of lost updates is full.
 const ANSWER_BYTES: usize = 8 << 20;
 
 impl Replicator {
-    /// All copies and stand-ins. Of those whose nodes do not answer, what was last heard.
+    /// Returns all replicas and stand-ins. For unreachable nodes, returns the last reported state.
     pub(crate) async fn copies(&self) -> Vec<CopyInfo> {
         let layout = self.layout.load_full();
         let reached = layout.links.iter().filter(|(_, link)| link.is_up());
@@ -57,7 +58,8 @@ impl Replicator {
         layout.locals.keys().filter_map(info).collect()
     }
 
-    /// The lost updates of a table, each once, as the sites that answer know them. They travel like rows, so one that does not answer has none of long ago for itself.
+    /// Returns a table's lost updates from all reachable sites, without duplicates. The records are replicated like
+    /// rows, so only recent ones can be missing when a site is unreachable.
     pub(crate) async fn losses(&self, table: RelationId) -> Vec<LostUpdate> {
         let (layout, mut all) = (self.layout.load_full(), BTreeMap::new());
         for site in layout.sites().filter(|site| layout.is_up(*site)) {
@@ -71,7 +73,7 @@ impl Replicator {
                 skip += some.len();
                 for lost in some {
                     let known = all.entry((lost.loss.dot, lost.loss.key.clone())).or_insert_with(|| lost.clone());
-                    // What was shown in the end is in the latest record.
+                    // The latest record has the value that finally won.
                     let earlier = if lost.noticed > known.noticed { std::mem::replace(known, lost) } else { lost };
                     known.loss.join(earlier.loss);
                 }

@@ -1,9 +1,9 @@
-//! Passing request ids on to the fragments that a split or a merge creates.
+//! Passes request IDs on to the fragments that a split or merge creates.
 //!
-//! A request's record does not name its rows, so every new fragment gets all ids of the old ones. The ids are written
-//! before the switch and outside its transaction. If that fails, they expire unused.
+//! A request's record does not identify its rows, so every target fragment gets all IDs of the source fragments. The
+//! IDs are written before the switch and outside its transaction. If the switch fails, they expire unused.
 //!
-//! Invariant: when a new fragment serves, each of its replicas refuses every id that an old fragment refused.
+//! Invariant: when a target fragment serves, each of its replicas rejects every ID that a source fragment rejected.
 
 use super::wire::Question;
 use super::{CopyId, Replicator};
@@ -14,11 +14,11 @@ use std::time::Duration;
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Replicator {
-    /// Gives the request ids of a table's source fragments to all replicas of their heirs. The caller has locked the
-    /// table, and its replicas have caught up with each other.
+    /// Copies the request IDs of a table's source fragments to all replicas of the target fragments. The caller must
+    /// have locked the table, and its replicas must have converged.
     ///
     /// # Errors
-    /// `SiteUnavailable`; those of writing.
+    /// `SiteUnavailable`, or any error from writing.
     pub async fn pass_on_requests(&self, table: &Table) -> Result<()> {
         for at in table.sources() {
             let source = &table.fragments[at];
@@ -39,7 +39,7 @@ impl Replicator {
         Ok(())
     }
 
-    /// The next page of a replica's request records.
+    /// Returns the next page of a replica's request records.
     pub(super) async fn requests(&self, copy: CopyId, after: Vec<u8>) -> Result<Vec<RequestRecord>> {
         let layout = self.layout.load_full();
         match layout.node_of(copy.1) {
@@ -48,7 +48,7 @@ impl Replicator {
         }
     }
 
-    /// Stores records of `source` at a site, for the heir. The heir is in no committed catalog yet.
+    /// Stores records of `source` on a site for a target fragment, which is not in a committed catalog yet.
     pub(super) async fn inherit_requests(
         &self,
         (source, site): (FragmentId, SiteId),
@@ -65,12 +65,13 @@ impl Replicator {
     }
 }
 
-/// A node of an older release cannot pass on or take request ids. That must not prevent splits during an upgrade.
+/// Ignores the error from a node of an older release, which cannot send or store request IDs. That must not prevent
+/// splits during an upgrade.
 fn unless_old_release<T: Default>(table: &Table, outcome: Result<T>) -> Result<T> {
     match outcome {
         Err(error) if error.kind() == ErrorKind::NotSupported => {
             let table = &table.name;
-            tracing::warn!(table, "request ids do not move to the new fragments at a node of an older release");
+            tracing::warn!(table, "could not copy request IDs to the new fragments on a node of an older release");
             Ok(T::default())
         }
         outcome => outcome,

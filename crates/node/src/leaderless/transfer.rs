@@ -1,6 +1,7 @@
-//! A transfer from one copy to another, in this process or between two.
+//! Transfers of changes between two replicas, in the same process or on different nodes.
 //!
-//! Invariant: nothing is sent by a copy that has lost commits of which the receiver knows: what it has written since would hide that.
+//! Invariant: a replica sends nothing if it has lost commits that the receiver has seen, because its later writes would
+//! hide the loss.
 
 use super::layout::{Layout, Local, Placed};
 use super::wire::{First, Opening, decode, encode};
@@ -15,11 +16,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a piece may take to come, or to be taken.
+/// Timeout for sending or receiving one piece of a transfer.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 impl Replicator {
-    /// Has a copy here get what it asks a site for. The caller has its [`Work`](super::layout::Work).
+    /// Pulls changes from `source` into a local replica. The caller must hold the replica's maintenance lock.
     pub(super) async fn pull(
         &self,
         layout: &Layout,
@@ -32,7 +33,8 @@ impl Replicator {
         self.receive(placed, local, &asked, source).await
     }
 
-    /// Merges all rows of a stale replica into a stale one here, which stays stale. The caller has its `Work`.
+    /// Merges all rows of a stale replica into a stale local one, which stays stale. The caller must hold its
+    /// maintenance lock.
     pub(super) async fn pull_stale(&self, layout: &Layout, placed: &Placed, local: &Local, site: SiteId) -> Result<()> {
         let at = placed.replica(local.site);
         let mut source = self.open(layout, site, Opening::StaleRows((placed.id(), site))).await?;
@@ -40,7 +42,7 @@ impl Replicator {
         // The rows of an unfinished transfer count too.
         head.standing.clock = head.standing.horizon.clone();
         loop {
-            // A last piece would make the replica whole before it has the rows of the remaining ones.
+            // A final piece would mark the replica complete before it has the rows of the remaining replicas.
             let is_last = std::mem::take(&mut piece.is_last);
             self.store.merge(&at, &Asked::Everything, &head, piece).await?;
             if is_last {
@@ -50,14 +52,14 @@ impl Replicator {
         }
     }
 
-    /// Begins a transfer from a site of this process or of another node.
+    /// Starts a transfer from a local or remote site.
     async fn open<'a>(&self, layout: &'a Layout, site: SiteId, opening: Opening) -> Result<Source<'a>> {
         let (Some(node), Some(link)) = (layout.node_of(site), layout.link_to(site)) else {
             let (here, there) = Conversation::pair();
             let this = self.handle();
             self.spawn(async move {
                 if let Err(error) = this.serve(opening, &there.outgoing).await {
-                    // Unless the receiver has given up.
+                    // This fails only if the receiver has disconnected.
                     let _ = there.outgoing.fail(error).await;
                 }
             });
@@ -77,7 +79,7 @@ impl Replicator {
         let (head, mut piece) = match decode::<First>(&message)? {
             Some((head, piece)) if !(stands_in && head.is_whole) => (head, piece),
             None if !stands_in => return self.void(&at).await,
-            _ => return Err(unavailable("a stand-in is too far behind to take more")),
+            _ => return Err(unavailable("a stand-in is too far behind to accept more changes")),
         };
         if !matches!(asked, Asked::Since(_)) {
             self.store.clear(&at, &head.standing.clock).await?;
@@ -86,7 +88,7 @@ impl Replicator {
             && head.standing.role != Role::StandIn
             && self.store.has_lost(&at, &head.standing.clock)?
         {
-            // A quorum can ask for this transfer before the loss was noticed. Completing it would hide the loss.
+            // A quorum request can start this transfer before the loss is detected. Completing it would hide the loss.
             return self.void(&at).await;
         }
         loop {
@@ -115,7 +117,7 @@ impl Replicator {
         }
     }
 
-    /// Sends what a copy here is asked for.
+    /// Sends the requested changes from a local replica.
     async fn send(&self, from: CopyId, asked: &Asked, outgoing: &Outgoing) -> Result<()> {
         let layout = self.layout.load_full();
         let (placed, local) = layout.local(from)?;
@@ -127,7 +129,7 @@ impl Replicator {
             && place == Place::Serving
             && self.store.has_lost(&at, theirs)?
         {
-            // Not for long: the copy may itself be waiting for the one that asks.
+            // Wait only briefly, because this replica may itself be waiting for the requester.
             if let Ok(_work) = timeout(Duration::from_secs(1), local.work.lock()).await
                 && self.store.has_lost(&at, theirs)?
             {
@@ -145,7 +147,7 @@ impl Replicator {
 }
 
 async fn send_pieces(head: Head, mut pieces: Pieces, outgoing: &Outgoing) -> Result<()> {
-    let first = pieces.next().ok_or_else(|| Error::internal("a transfer without pieces"))??;
+    let first = pieces.next().ok_or_else(|| Error::internal("transfer has no pieces"))??;
     send_message(encode(&Some((head, first)))?, outgoing).await?;
     for piece in pieces {
         send_message(encode(&piece?)?, outgoing).await?;
@@ -158,11 +160,11 @@ async fn send_message(message: Bytes, outgoing: &Outgoing) -> Result<()> {
     timeout(PATIENCE, outgoing.send(message)).await.map_err(|_| silent())?
 }
 
-/// Where the pieces of a transfer come from.
+/// The receiving end of a transfer.
 struct Source<'a> {
     incoming: Incoming,
     link: Option<&'a super::links::Link>,
-    /// Keeps the conversation open in both directions.
+    /// Keeps the stream open in both directions.
     _outgoing: Outgoing,
 }
 
@@ -183,12 +185,12 @@ impl Source<'_> {
 }
 
 fn silent() -> Error {
-    unavailable("a transfer between two copies has broken off")
+    unavailable("a transfer between two replicas was interrupted")
 }
 
 pub(super) fn not_whole(layout: &Layout, placed: &Placed, site: SiteId) -> Error {
     let (fragment, site) = (&placed.fragment().name, layout.name_of(site));
-    unavailable(format!("the copy of fragment \"{fragment}\" at site \"{site}\" is being filled"))
+    unavailable(format!("the replica of fragment \"{fragment}\" on site \"{site}\" is being backfilled"))
         .detail("It is new or has lost data, and serves when it has caught up with the other replicas.")
         .hint("Start all nodes that hold the fragment. If no good replica is left, see ACCEPT DATA LOSS.")
         .table(&placed.table.name)

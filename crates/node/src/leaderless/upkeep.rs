@@ -1,6 +1,7 @@
-//! What the copies here do by themselves: they ask for what they lack, and forget what all have.
+//! Background maintenance of local replicas: pulls missing changes, and purges log entries and tombstones that all
+//! replicas have seen.
 //!
-//! Invariant: a copy does one thing at a time, and one that is held up holds up no other.
+//! Invariant: a replica runs one maintenance step at a time, and a blocked replica does not block the others.
 
 use super::Replicator;
 use super::layout::{Layout, Local, Placed, Work};
@@ -15,16 +16,16 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
-/// Copies that are at work at a time, beside those that transactions wait for.
+/// Maximum number of replicas maintained concurrently, not counting catch-up on behalf of transactions.
 const AT_ONCE: usize = 32;
 
-/// How often a copy looks what it may forget, and how long it rests after a failure.
+/// Interval between a replica's garbage collection checks, and the delay after a failure.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// How often old records are looked for.
+/// Interval between removals of expired records.
 const EXPIRY: Duration = Duration::from_secs(600);
 
-/// Sets copies to work whenever something has changed.
+/// Schedules replica maintenance whenever something has changed.
 pub(super) async fn run(replicator: Weak<Replicator>, mut changed: watch::Receiver<()>, mut news: watch::Receiver<()>) {
     let places = Arc::new(Semaphore::new(AT_ONCE));
     loop {
@@ -53,7 +54,7 @@ pub(super) async fn run(replicator: Weak<Replicator>, mut changed: watch::Receiv
         drop(replicator);
         sleep(GATHER / 5).await;
         tokio::select! {
-            // Other sites of this process follow the one that has changed.
+            // Other local sites replicate from the one that has changed.
             _ = changed.changed() => sleep(GATHER).await,
             _ = news.changed() => {}
             () = sleep(LOOK) => {}
@@ -61,19 +62,19 @@ pub(super) async fn run(replicator: Weak<Replicator>, mut changed: watch::Receiv
     }
 }
 
-/// Logs what has failed in the background, where it is tried again.
+/// Logs the failure of a background step, which will be retried.
 pub(super) fn tell_of(at: &Replica, outcome: Result<()>) {
     use ErrorKind::{AdminShutdown, Deadlock, LockTimeout, SerializationFailure, SiteUnavailable};
     let Err(error) = outcome else { return };
     let (table, fragment) = (&at.table.name, at.fragment);
     if matches!(error.kind(), SiteUnavailable | SerializationFailure | LockTimeout | Deadlock | AdminShutdown) {
-        tracing::debug!(table, %fragment, %error, "a copy of a leaderless table is held up");
+        tracing::debug!(table, %fragment, %error, "replication of a leaderless table is delayed");
     } else {
-        tracing::warn!(table, %fragment, %error, "a copy of a leaderless table cannot follow the others");
+        tracing::warn!(table, %fragment, %error, "could not replicate a leaderless table");
     }
 }
 
-/// Removes old records of requests and lost updates.
+/// Periodically removes expired request records and lost updates.
 pub(super) async fn expire(replicator: Weak<Replicator>) {
     loop {
         sleep(EXPIRY).await;
@@ -90,7 +91,7 @@ pub(super) async fn expire(replicator: Weak<Replicator>) {
                 shared.extend(local.work.lock().await.floor.shared_until().map(|until| (*fragment, until)));
             }
             if let Err(error) = replicator.store.expire(site, &tables, &shared).await {
-                tracing::warn!(%error, "old records of leaderless tables could not be removed");
+                tracing::warn!(%error, "could not remove expired records of leaderless tables");
             }
         }
     }
@@ -98,7 +99,8 @@ pub(super) async fn expire(replicator: Weak<Replicator>) {
 
 impl Replicator {
     pub(super) fn next(&self, layout: &Layout, placed: &Placed, local: &Local) -> Result<Option<Next>> {
-        // The others first: none of them can have more of this site's than it has afterwards.
+        // Read the other replicas first, so that none can appear to have more of this site's writes than the site
+        // itself.
         let mut others = self.others(layout, placed, local.site);
         let own = self.standing(placed, local)?;
         if own.role == Role::Void {
@@ -110,7 +112,7 @@ impl Replicator {
 
     async fn work(&self, layout: &Layout, placed: &Placed, local: &Local, work: &mut Work, looks: bool) -> Result<()> {
         self.register_base_rows(placed, local).await?;
-        // Whatever becomes of the rest: a copy that cannot follow one of the others still has to bound its log.
+        // Collect garbage even if this fails, because a replica that cannot pull from a peer must still bound its log.
         let followed = match self.next(layout, placed, local)? {
             Some(Next::Ask(source, Asked::Everything)) if placed.place(local.site) == Place::Serving => {
                 self.rebuild(layout, placed, local, source).await
@@ -125,7 +127,7 @@ impl Replicator {
         followed
     }
 
-    /// The caller has the copy's [`Work`].
+    /// Performs a replication action. The caller must hold the replica's maintenance lock.
     pub(super) async fn carry_out(&self, layout: &Layout, placed: &Placed, local: &Local, next: Next) -> Result<()> {
         let at = placed.replica(local.site);
         let outcome = match next {
@@ -139,7 +141,7 @@ impl Replicator {
 
     pub(super) async fn void(&self, at: &Replica) -> Result<()> {
         let (table, fragment) = (&at.table.name, at.fragment);
-        tracing::warn!(table, %fragment, "a copy has lost writes that others have, as after a restore; it is filled anew");
+        tracing::warn!(table, %fragment, "a replica has lost writes that others have, possibly after a restore; rebuilding it");
         self.store.void(at).await
     }
 

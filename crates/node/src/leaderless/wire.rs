@@ -1,4 +1,5 @@
-//! What nodes say to each other about leaderless tables, as `postcard` writes it. Nothing here changes once it is released: what is new is another variant behind the others.
+//! Messages between nodes about leaderless tables, encoded with `postcard`. Released messages must not change, and new
+//! variants must be appended.
 
 use super::{CopyId, Replicator, unavailable};
 use atoll_model::leaderless::{Asked, Clock, Head, Piece, RequestRecord, Standing};
@@ -9,49 +10,50 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Behind each, what it is answered by.
+/// A request to another node. Each variant documents its response.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Question {
-    /// `i64`: what the clock there shows. How far copies of the node that asks are.
+    /// Reports the progress of the sender's replicas. Response: `i64`, the receiver's wall-clock time.
     Tell(Vec<(CopyId, Standing)>),
-    /// [`Standing`], of a copy that is whole.
+    /// Requests the progress of a complete replica. Response: [`Standing`].
     Standing(CopyId),
-    /// [`Standing`], once it is so.
+    /// Makes a replica catch up. Response: [`Standing`], once it has.
     Reach(Reach),
-    /// `Vec<CopyInfo>`
+    /// Lists the node's replicas. Response: `Vec<CopyInfo>`.
     Copies,
-    /// `Vec<LostUpdate>`: the next of a table's that a site knows, after so many. None: there are no more.
+    /// Requests a page of a table's lost updates on a site, from an offset. Response: `Vec<LostUpdate>`, empty at the
+    /// end.
     Losses(RelationId, SiteId, usize),
-    /// `()`, once the replica has collected the rows of these stale replicas and serves again.
+    /// Makes a replica collect the rows of these stale replicas. Response: `()`, once it serves again.
     Salvage(CopyId, Vec<(SiteId, Standing)>),
-    /// `Vec<RequestRecord>`: the next records of a replica after a key. Empty at the end.
+    /// Requests a page of a replica's request records after a key. Response: `Vec<RequestRecord>`, empty at the end.
     Requests(CopyId, Vec<u8>),
-    /// `()`, once the site has stored these records of a fragment for one of its heirs.
+    /// Stores a source fragment's request records for a target fragment. Response: `()`.
     InheritRequests(CopyId, FragmentId, Vec<RequestRecord>),
-    /// `()`, once the replica is stale, so that it is rebuilt from the others.
+    /// Marks a replica stale, so that it is rebuilt from the others. Response: `()`.
     Invalidate(CopyId),
 }
 
-/// A copy is to have something.
+/// A request for a replica to catch up to a clock.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Reach {
     pub(super) copy: CopyId,
     pub(super) need: Clock,
-    /// Sites that have it, together.
+    /// Sites that together have all the required changes.
     pub(super) sources: Vec<SiteId>,
-    /// Whether it is meant to be a stand-in.
+    /// True if the site is to act as a stand-in.
     pub(super) stands_in: bool,
 }
 
-/// How a conversation begins. It is answered by [`First`], and then by [`Piece`]s.
+/// The first message of a transfer stream. The response is a [`FirstMessage`], followed by [`Piece`]s.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Opening {
     Transfer(CopyId, Asked),
-    /// All rows of a replica, although it is stale.
+    /// Requests all rows of a replica, even though it is stale.
     StaleRows(CopyId),
 }
 
-/// `None`: whoever asks has to begin anew.
+/// The first response of a transfer. `None` if the requester must start again from an empty replica.
 pub(super) type First = Option<(Head, Piece)>;
 
 pub(super) fn encode(message: &impl Serialize) -> Result<Bytes> {
@@ -59,8 +61,7 @@ pub(super) fn encode(message: &impl Serialize) -> Result<Bytes> {
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    let unknown =
-        |_| Error::new(ErrorKind::NotSupported, "a message about leaderless tables that this version does not know");
+    let unknown = |_| Error::new(ErrorKind::NotSupported, "unrecognized message about leaderless tables");
     postcard::from_bytes(bytes).map_err(unknown)
 }
 
@@ -82,6 +83,6 @@ impl Replicator {
 
     fn address(&self, node: NodeId) -> Result<(&super::Peers, String)> {
         let found = self.peers.as_ref().and_then(|peers| Some((peers, (peers.address)(node)?)));
-        found.ok_or_else(|| unavailable(format!("node {node} is no member of the cluster")))
+        found.ok_or_else(|| unavailable(format!("node {node} is not a member of the cluster")))
     }
 }

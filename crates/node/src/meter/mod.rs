@@ -1,6 +1,7 @@
-//! What this node's transactions ask of each fragment.
+//! Counts the operations of this node's transactions on each fragment.
 //!
-//! Invariants: there is one meter for each fragment of the catalog in force, of bounded size; most operations cost a look-up and an atomic addition.
+//! Invariants: each fragment of the current catalog has one meter of bounded size. Most operations cost one lookup and
+//! one atomic addition.
 
 mod sketch;
 
@@ -20,31 +21,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The length of a period. Rates and samples are those of the running period and the one before.
+/// Length of a measurement period. Rates and samples cover the current period and the previous one.
 pub(crate) const PERIOD: Duration = Duration::from_secs(5);
 
-/// A rate is taken over this time at least: the first operations of a new fragment are no storm.
+/// Minimum time over which a rate is computed, so that the first operations on a new fragment do not look like a spike.
 const SHORTEST: Duration = Duration::from_secs(1);
 
-/// The meters of a node.
+/// A node's load meters, by fragment.
 #[derive(Default)]
 pub(crate) struct Meters(ArcSwap<BTreeMap<FragmentId, Arc<Meter>>>);
 
-/// What a node tells of a fragment.
+/// One node's load statistics for a fragment.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Reading {
     pub(crate) fragment: FragmentId,
     pub(crate) operations: u64,
     pub(crate) per_second: f64,
     pub(crate) heavy: Vec<(Key, u64)>,
-    /// Keys of late, in the order of their operations, each with the operations per second that it stands for.
+    /// Recently used keys in operation order, each with the operations per second that it represents.
     pub(crate) sample: Vec<(Key, f64)>,
 }
 
 struct Meter {
     table: RelationId,
     operations: AtomicU64,
-    /// The number of the running period's first operation.
+    /// The sequence number of the current period's first operation.
     first: AtomicU64,
     keys: Mutex<Keys>,
 }
@@ -73,7 +74,7 @@ impl Meter {
         Arc::new(Meter { table, operations: AtomicU64::new(0), first: AtomicU64::new(0), keys: Mutex::new(keys) })
     }
 
-    /// Counts operations, and asks for the keys of the few that are looked at.
+    /// Counts operations. Calls `key_of` only for the few that are sampled.
     fn count(&self, operations: usize, key_of: impl Fn(usize) -> Option<Key>) {
         let numbers = self.operations.fetch_add(operations as u64, Ordering::Relaxed)..;
         let first = self.first.load(Ordering::Relaxed);
@@ -123,7 +124,7 @@ impl Meter {
 }
 
 impl Meters {
-    /// Has a meter for each fragment of a catalog, and no other.
+    /// Creates and removes meters to match the fragments of `catalog`.
     pub(crate) fn follow(&self, catalog: &Catalog) {
         self.0.rcu(|known| {
             let fragments = catalog.tables.values().flat_map(|table| table.fragments.iter().map(|f| (table.id, f.id)));
@@ -137,12 +138,13 @@ impl Meters {
         self.0.load().values().for_each(|meter| meter.begin_period());
     }
 
-    /// Counts anew.
+    /// Resets all counters.
     pub(crate) fn reset(&self) {
         self.0.rcu(|known| known.iter().map(|(id, meter)| (*id, Meter::new(meter.table))).collect::<BTreeMap<_, _>>());
     }
 
-    /// Of the fragments that were used: those of some tables, with samples; or all, without.
+    /// Returns the readings of the used fragments: with samples for the given tables, or without samples for all
+    /// tables.
     pub(crate) fn read(&self, tables: Option<&[RelationId]>) -> Vec<Reading> {
         let meters = self.0.load();
         let wanted = meters.iter().filter(|(_, meter)| tables.is_none_or(|tables| tables.contains(&meter.table)));
@@ -156,12 +158,12 @@ impl Meters {
         }
     }
 
-    /// A row is asked for by the table's key.
+    /// Counts a lookup by primary key.
     pub(crate) fn count_key(&self, table: &Table, at: usize, key: &[Value]) {
         self.count(table, at, 1, |_| fragmentation_key(table, &table.key, key));
     }
 
-    /// A fragment is scanned, by Atoll or within a query of its site.
+    /// Counts a scan of a fragment, by Atoll or as part of a query pushed down to its site.
     pub(crate) fn count_scan(&self, table: &Table, at: usize, request: Option<&ScanRequest>) {
         self.count(table, at, 1, |_| {
             let ScanRequest { index, range, .. } = request?;
@@ -175,7 +177,7 @@ impl Meters {
         });
     }
 
-    /// Rows are written.
+    /// Counts row writes.
     pub(crate) fn count_changes(&self, table: &Table, at: usize, changes: &[RowChange]) {
         self.count(table, at, changes.len(), |n| {
             let (RowChange::Insert(row) | RowChange::Update { new: row, .. } | RowChange::Delete(row)) = &changes[n];
@@ -185,7 +187,7 @@ impl Meters {
     }
 }
 
-/// The fragmentation key among values of some columns, if it is there.
+/// Extracts the fragmentation key from the values of `columns`, if they include it.
 fn fragmentation_key(table: &Table, columns: &[ColumnId], values: &[Value]) -> Option<Key> {
     let value = |at: usize| values.get(columns.iter().position(|c| *c == table.columns[at].id)?).cloned();
     table.fragmentation_positions().into_iter().map(value).collect::<Option<Key>>().filter(|key| !key.is_empty())

@@ -1,28 +1,30 @@
-//! What is kept of the keys of a fragment's operations, in bounded space: the heaviest ones, and a fair sample.
+//! Bounded-space summaries of the keys used on a fragment: the most frequent keys, and a uniform sample.
 //!
-//! Invariant: which operations are looked at follows from their numbers alone, so the others cost neither a lock nor a key.
+//! Invariant: whether an operation is sampled depends only on its sequence number, so the other operations need neither
+//! a lock nor a key.
 
 use crate::rows::{Key, same};
 use atoll_model::{Value, hash_values};
 use std::cmp::Reverse;
 
-/// Keys that are counted. One with more than this part of the operations is among them for certain.
+/// Number of counters. A key with more than the reciprocal of this as its share of operations is guaranteed to have
+/// one.
 const COUNTED: usize = 64;
 
-/// The heaviest keys that are told.
+/// Number of most frequent keys reported.
 pub(crate) const TOLD: usize = 10;
 
-/// So many operations are all counted; of later ones, one in [`STRIDE`] stands for as many.
+/// Number of initial operations that are all counted. Later, one in [`STRIDE`] is counted, with that weight.
 const EXACT: u64 = 1024;
 const STRIDE: u64 = 16;
 
-/// Keys of a sample.
+/// Number of keys in a sample.
 const SAMPLED: u64 = 64;
 
-/// Bytes of a key beyond which it is not kept.
+/// Maximum size of a tracked key, in bytes.
 pub(super) const LARGEST: usize = 512;
 
-/// A number that looks drawn by lot (SplitMix64), so that no rhythm of the clients hides a key.
+/// Hashes a sequence number (SplitMix64), so that a periodic access pattern cannot hide a key.
 fn lot(number: u64) -> u64 {
     let mut z = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -30,7 +32,8 @@ fn lot(number: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The heaviest keys, by Space-Saving (Metwally, Agrawal and El Abbadi): a new key takes the place and the count of the lightest.
+/// The most frequent keys, tracked with Space-Saving (Metwally, Agrawal and El Abbadi). A new key replaces the least
+/// frequent one and inherits its count.
 #[derive(Default)]
 pub(super) struct Heavy(Vec<Counter>);
 
@@ -38,12 +41,12 @@ struct Counter {
     hash: u64,
     key: Key,
     count: u64,
-    /// What of the count was taken over.
+    /// The part of `count` that was inherited from the replaced key.
     inherited: u64,
 }
 
 impl Heavy {
-    /// For how many operations the one with this number is counted, if it is.
+    /// Returns the weight of the operation with this sequence number, or `None` if it is not counted.
     pub(super) fn weight(number: u64) -> Option<u64> {
         if number < EXACT { Some(1) } else { lot(number).is_multiple_of(STRIDE).then_some(STRIDE) }
     }
@@ -59,7 +62,7 @@ impl Heavy {
         }
     }
 
-    /// The heaviest first, each with what was counted of itself.
+    /// Returns the most frequent keys in descending order, with their counts excluding inherited ones.
     pub(super) fn heaviest(&self) -> Vec<(Key, u64)> {
         let mut all: Vec<(&Key, u64)> = self.0.iter().map(|c| (&c.key, c.count - c.inherited)).collect();
         all.sort_by_key(|(_, count)| Reverse(*count));
@@ -67,12 +70,12 @@ impl Heavy {
     }
 }
 
-/// Keys of some operations out of those since a first one, each as likely as any other (reservoir sampling), with their numbers.
+/// A uniform reservoir sample of the operations in a period, as sequence numbers and keys.
 #[derive(Default)]
 pub(super) struct Sample(Vec<(u64, Key)>);
 
 impl Sample {
-    /// The place that the operation with this number gets, if any.
+    /// Returns the reservoir slot for the operation with this sequence number, if it is sampled.
     pub(super) fn place(number: u64, first: u64) -> Option<usize> {
         let before = number.checked_sub(first)?;
         let place =
@@ -87,7 +90,7 @@ impl Sample {
         }
     }
 
-    /// The keys in the order of their operations, which share a weight.
+    /// Returns the keys in operation order, each with an equal share of `weight`.
     pub(super) fn weighted(&self, weight: f64) -> Vec<(Key, f64)> {
         let mut all: Vec<&(u64, Key)> = self.0.iter().collect();
         all.sort_by_key(|(number, _)| *number);

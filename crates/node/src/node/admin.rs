@@ -45,7 +45,7 @@ impl Maintenance for Admin {
     async fn set_aside(&self, site: SiteId) -> Result<()> {
         let definitions = self.node.catalog.current.load_full();
         match self.node.role.follows() {
-            // It has lost its leader, and finds another one by itself.
+            // The group has only lost its leader, and elects a new one automatically.
             _ if definitions.is_group(site) && !definitions.can_set_behind(site, false) => Ok(()),
             Some(term) => term.ask_lead(&Question::SetAside(site)).await,
             None => copies::set_aside(&self.node, site).await,
@@ -55,7 +55,7 @@ impl Maintenance for Admin {
     async fn resolve(&self, name: &str, commit: bool) -> Result<u64> {
         self.node.role.check_majority()?;
         match self.node.role.follows() {
-            // It knows what became of every transaction.
+            // Only the coordinator has the decisions of all transactions.
             Some(term) => term.ask_lead(&Question::Resolve(name.to_owned(), commit)).await,
             None => self.node.coordinator.resolve(name, commit).await,
         }

@@ -48,7 +48,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use views::Views;
 
-/// The node of a database that has one.
+/// The node ID of a standalone server.
 const ALONE: NodeId = NodeId(1);
 
 /// One server's part of the database.
@@ -64,7 +64,8 @@ pub struct Node {
     views: Arc<Views>,
 }
 
-/// A part in a term that ends with the attempt to take it: nobody would answer for this node.
+/// Drop guard that leaves the term if `Node::open` fails or is cancelled, so that peers do not wait for a node that
+/// never started.
 struct Entered(Option<Arc<Term>>);
 
 impl Entered {
@@ -82,24 +83,24 @@ impl Drop for Entered {
 }
 
 impl Node {
-    /// Opens the database: reads its catalog (or makes a fresh one), opens its sites, and starts the background work. Needs a
-    /// tokio runtime.
+    /// Opens the database: reads or creates its catalog, opens its sites, and starts the background tasks. Requires a
+    /// Tokio runtime.
     ///
     /// # Errors
-    /// `DataCorrupted` or `NotSupported` for a catalog that cannot be read; those of opening sites.
+    /// `DataCorrupted` or `NotSupported` if the catalog cannot be read, or any error from opening a site.
     pub async fn open(around: Box<dyn Environment>) -> Result<Arc<Node>> {
         Self::open_with(around, TransactionOptions::default()).await
     }
 
-    /// As [`Node::open`], with other options.
+    /// Like [`Node::open`], with the given transaction options.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Node::open`].
     pub async fn open_with(around: Box<dyn Environment>, options: TransactionOptions) -> Result<Arc<Node>> {
         let replicator = around.replicator();
         let sites = Arc::new(Sites::new(around));
         let fresh = Catalog::initial();
-        let first = fresh.sites.values().next().ok_or_else(|| Error::internal("a fresh catalog has a site"))?;
+        let first = fresh.sites.values().next().ok_or_else(|| Error::internal("the initial catalog has no site"))?;
         let home = sites.home(first)?;
         let links = sites.links();
         let follows = match &links {
@@ -133,7 +134,7 @@ impl Node {
             sites.ensure(site)?;
         }
         if lead.is_some() && island.is_none() {
-            // Whoever else takes part has yet to enter.
+            // Fence all other nodes. None of them has entered this term yet.
             sites.refuse(Lost::AllOthers).await;
         }
         let coordinator = Coordinator::begin(options, past, sites.clone(), home.clone(), term.clone());
@@ -192,10 +193,11 @@ impl Node {
         })
     }
 
-    /// An orderly end: writes exact positions of sequences, so that they show no gaps. Not needed for durability.
+    /// Shuts down cleanly, storing the exact sequence positions so that sequences have no gaps. Not required for
+    /// durability.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Any error from writing the metadata.
     pub async fn close(&self) -> Result<()> {
         self.context.sites.close_groups().await;
         self.context.sites.ownership.release().await;
@@ -209,13 +211,13 @@ impl Node {
         Ok(())
     }
 
-    /// Resolves when this node takes part in its term no more: it is to be [abandoned](Node::abandon).
+    /// Resolves when this node is no longer a member of its term. The caller must then call [`Node::abandon`].
     pub async fn lost(&self) {
         self.context.role.term_ended().await;
     }
 
-    /// The term is over: what this node has under way ends without it. Whoever waits for a commit whose outcome is not known yet
-    /// is told so. The node is good for nothing afterwards.
+    /// Stops the node's work after its term has ended. Callers that wait for an undecided commit get an error. The node
+    /// cannot be used afterwards.
     pub fn abandon(&self) {
         self.context.coordinator.abandon();
         self.context.sites.stop_groups();
@@ -224,14 +226,14 @@ impl Node {
         }
     }
 
-    /// What this node knows at the end of its part in a term, if it can know all that it takes to go on as an island.
+    /// Returns the state needed to continue in minority mode after leaving a term, or `None` if it is uncertain.
     pub fn remains(&self) -> Option<Remains> {
         let row_ids = self.sequences.row_ids(0);
         if let Some(island) = &self.context.role.island {
             return Some(Remains { row_ids, ..island.clone() });
         }
         let term = self.context.role.term.as_ref()?;
-        // Whoever has it alone may have changed the catalog, and not know whether that is committed.
+        // With an exclusive lock, the node may have made a catalog change whose outcome is unknown.
         (term.has(Resource::Catalog) == Some(Mode::Shared)).then(|| Remains {
             me: self.context.coordinator.me(),
             cluster: self.context.coordinator.cluster(),
@@ -246,7 +248,7 @@ impl Node {
     /// Takes the replicas of a node that has lost its store out of service: see [`CatalogCommand::LoseSite`].
     ///
     /// # Errors
-    /// Those of changing the catalog. The call can be repeated.
+    /// Any error from changing the catalog. The call can be repeated.
     ///
     /// [`CatalogCommand::LoseSite`]: atoll_model::CatalogCommand::LoseSite
     pub async fn report_lost_node(&self, lost: NodeId) -> Result<()> {
@@ -257,17 +259,19 @@ impl Node {
         Ok(())
     }
 
-    /// How many transactions run at this node.
+    /// Returns the number of open transactions on this node.
     pub fn open_transactions(&self) -> usize {
         self.context.active.count()
     }
 
-    /// A replica group that this node drives, for other nodes to use.
+    /// Returns a replica group that this node drives, for use by other nodes.
     ///
     /// # Errors
-    /// `SiteUnavailable`: it drives no such group, or not yet.
+    /// `SiteUnavailable` if this node is not driving the group.
     pub fn group(&self, id: SiteId) -> Result<Arc<dyn Site>> {
-        let missing = || Error::new(ErrorKind::SiteUnavailable, format!("replica group {id} is not driven there"));
+        let missing = || {
+            Error::new(ErrorKind::SiteUnavailable, format!("replica group {id} is not running on the requested node"))
+        };
         Ok(self.context.sites.group(id).ok_or_else(missing)?)
     }
 }
@@ -332,14 +336,15 @@ impl Cluster for Node {
     }
 }
 
-/// How often a node looks whether it still has its share in the catalog.
+/// Interval between checks that the node still holds its shared catalog lock.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Keeps a share in the catalog: as long as a node has that, nobody changes the catalog without it. Another node that wants to gets it at once.
+/// Holds a cached shared lock on the catalog, so that it cannot change without this node's involvement. The lock is
+/// released immediately when another node requests it.
 async fn keep_share(node: Weak<NodeContext>) {
     loop {
         let Some(term) = node.upgrade().and_then(|node| node.role.term.clone()) else { return };
-        // Taken and given back, it stays until another node wants it.
+        // After it is acquired and released, the lock stays cached until another node requests it.
         if term.has(Resource::Catalog).is_none()
             && term.lock(Resource::Catalog, Mode::Shared, Duration::ZERO).await.is_err()
         {

@@ -1,4 +1,4 @@
-//! What a node answers to others of its term.
+//! Handles requests from the other nodes of a term.
 
 use super::Node;
 use crate::copies;
@@ -74,7 +74,7 @@ impl Answerer for Node {
             Question::Elect(group, policy) => wire::encode(epoch, &self.admin.elect(&group, policy.as_deref()).await?),
             Question::Position(sequence) => wire::encode(epoch, &self.sequences.sequence_position(sequence).await?),
         }
-        .inspect_err(|error| tracing::debug!(node = %from, %error, "a question of another node"))
+        .inspect_err(|error| tracing::debug!(node = %from, %error, "could not handle a request from another node"))
     }
 
     async fn converse(&self, from: NodeId, opening: Bytes, conversation: Conversation) -> Result<()> {

@@ -18,7 +18,7 @@ pub(super) struct SequenceService {
 }
 
 impl SequenceService {
-    /// The node that gives the values of a sequence out, if that is another one.
+    /// Returns the term if the sequence's values must be requested from the coordinator.
     fn sequence_elsewhere(&self, sequence: RelationId) -> Option<&Arc<Term>> {
         self.node.role.term.as_ref().filter(|term| !term.leads() && !self.node.sequences.is_created(sequence))
     }
@@ -34,7 +34,7 @@ impl SequenceService {
             .or_else(|| self.node.sequences.definition(id))
             .ok_or_else(|| {
                 let message = format!("sequence with id {id} was restarted or dropped by a concurrent transaction");
-                Error::new(ErrorKind::SerializationFailure, message).hint("Run the transaction again.")
+                Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction.")
             })
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct Views {
 }
 
 impl Views {
-    /// Transactions that run at this node.
+    /// Returns the open transactions on this node.
     pub(super) fn own_transactions(&self) -> Vec<TransactionInfo> {
         let mut all = self.node.coordinator.running();
         let committing: Vec<u64> = all.iter().filter_map(|t| t.id).collect();
@@ -41,7 +41,7 @@ impl Views {
 impl ClusterViews for Views {
     async fn moves(&self) -> Vec<MoveInfo> {
         match self.node.role.follows() {
-            // What is known here is better than nothing.
+            // Fall back to local information if the coordinator does not respond.
             Some(term) => term.ask_lead(&Question::Moves).await.unwrap_or_else(|_| self.local_moves()),
             None => self.local_moves(),
         }
@@ -76,13 +76,13 @@ impl ClusterViews for Views {
             self.node.role.with_others(self.node.coordinator.ended(), &Question::Ended),
             self.node.role.with_others(vec![], &Question::Stamps)
         );
-        // Other nodes' come by themselves.
+        // The timestamps of other nodes' transactions arrive in a separate response.
         let stamps: HashMap<String, Timestamp> = stamps.into_iter().collect();
         for transaction in &mut all {
             transaction.timestamp = transaction.timestamp.or_else(|| stamps.get(&transaction.name).copied());
         }
         all.sort_by_key(|transaction| std::cmp::Reverse(transaction.ended));
-        // What was read back at the beginning of a term is known to several.
+        // Entries loaded from the store at the start of a term appear on several nodes.
         all.dedup_by(|a, b| a.name == b.name);
         all
     }

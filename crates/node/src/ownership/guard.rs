@@ -1,4 +1,5 @@
-//! The guard of one database site: it checks and renews the site's mark, and decides whether the site may be used.
+//! The guard of one external database site. It checks and renews the site's ownership marker, and decides whether the
+//! site may be used.
 //!
 //! Invariants: one check runs at a time, and a check can be cancelled at any point. A guard that has seen another
 //! running owner stays closed.
@@ -15,23 +16,23 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The interval at which the owner renews its mark.
+/// Interval at which the owner renews its marker.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The interval between checks while the site cannot be used.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a mark must stay unchanged before its owner counts as gone. This covers two renewals and the time that an
-/// owner needs to reconnect after an outage of the site.
+/// Time for which a marker must stay unchanged before its owner is considered dead. Covers two renewals and the time
+/// that an owner needs to reconnect after an outage of the site.
 pub(super) const TAKEOVER_DELAY: Duration = Duration::from_secs(8);
 
-/// The limit for one check.
+/// Timeout for one check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The pause after the site's role was denied writing the mark.
+/// Delay after the site's role was denied permission to write the marker.
 const DENIED_PAUSE: Duration = Duration::from_secs(60);
 
-/// How often a check starts over when the mark changes under it.
+/// Maximum number of attempts per check if the marker changes concurrently.
 const ATTEMPTS: usize = 3;
 
 /// The result of the last check.
@@ -45,7 +46,7 @@ pub(super) enum Status {
     Failed(Error),
     /// The site holds prepared transactions that are newer than the data directory.
     Unresolved(Error),
-    /// The site was emptied or restored, and the catalog does not say so yet.
+    /// The site was emptied or restored, and the catalog does not record that yet.
     Lost,
     /// The site is newer than the data directory, whose replicas are not marked stale yet.
     Newer,
@@ -56,23 +57,23 @@ pub(super) enum Status {
 /// The reason for a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
-    /// Verify the mark, and leave a current one unchanged. For callers that have little time.
+    /// Verifies the marker and leaves a current one unchanged. For callers with a short deadline.
     Inspect,
-    /// Verify the mark, and write it only if this run does not hold the site yet.
+    /// Verifies the marker, and writes it only if this incarnation does not own the site yet.
     Verify,
-    /// As `Verify`, but fail if the mark cannot be read. For callers that overwrite or delete rows.
+    /// Like `Verify`, but fails if the marker cannot be read. For callers that overwrite or delete rows.
     Confirm,
-    /// Write the next mark.
+    /// Writes the next marker.
     Renew,
-    /// Mark the site again: its loss is now recorded in the catalog.
+    /// Writes a new marker after the site's data loss was recorded in the catalog.
     AcceptLoss,
-    /// Take a newer site over: the replicas in the data directory are now marked stale.
+    /// Takes over a newer site after the replicas in the data directory were marked stale.
     TakeOver,
-    /// Write the final mark of this run.
+    /// Writes the final marker of this incarnation.
     Release,
 }
 
-/// A mark of a previous owner, and since when it has been unchanged.
+/// The last observed marker of a previous owner, and the time since which it has been unchanged.
 struct Observation {
     count: u64,
     since: Instant,
@@ -81,9 +82,9 @@ struct Observation {
 
 #[derive(Default)]
 struct CheckState {
-    /// When the last finished check began.
+    /// Start time of the last finished check.
     began: Option<Instant>,
-    /// True once this run has written a mark.
+    /// True once this incarnation has written a marker.
     holds: bool,
     observation: Option<Observation>,
     denied_at: Option<Instant>,
@@ -103,9 +104,9 @@ pub(super) struct Guard {
     context: Arc<Context>,
     status: Mutex<Status>,
     state: tokio::sync::Mutex<CheckState>,
-    /// A site that is only read gets no mark.
+    /// True if the site needs a marker. A site that is only read does not.
     needs_mark: AtomicBool,
-    /// The value of `needs_mark` that the last check went by. While the two differ, users of the site wait for a check.
+    /// The value of `needs_mark` that the last check used. While the two differ, users of the site wait for a check.
     checked_needs_mark: AtomicBool,
     is_retired: AtomicBool,
 }
@@ -131,14 +132,14 @@ impl Guard {
         self.status.lock().clone()
     }
 
-    /// Makes the guard create a mark if the site has none.
+    /// Makes the guard create a marker if the site has none.
     pub(super) fn require_mark(&self) {
         if !self.needs_mark.swap(true, Ordering::Relaxed) {
             self.wake.notify_one();
         }
     }
 
-    /// Stops all writing of marks.
+    /// Stops writing markers.
     pub(super) fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
     }
@@ -147,7 +148,7 @@ impl Guard {
         self.is_retired.load(Ordering::Relaxed)
     }
 
-    /// Succeeds if the site may be used, going by the last check if that succeeded.
+    /// Succeeds if the site may be used. Reuses the result of the last check if it was successful.
     pub(super) async fn admit(&self, site: &dyn Site) -> Result<()> {
         let is_checked = self.checked_needs_mark.load(Ordering::Relaxed) == self.needs_mark.load(Ordering::Relaxed);
         if is_checked && matches!(self.status(), Status::Open) {
@@ -181,7 +182,7 @@ impl Guard {
         }
     }
 
-    /// Reads the mark through `site`, acts on it, and returns the new status.
+    /// Reads the marker through `site`, acts on it, and returns the new status.
     pub(super) async fn check(&self, site: &dyn Site, purpose: Purpose) -> Status {
         let asked = Instant::now();
         let mut state = self.state.lock().await;
@@ -197,7 +198,7 @@ impl Guard {
         let status = match outcome.unwrap_or_else(|_| Err(self.unconfirmed("the check timed out"))) {
             Ok(status) => status,
             Err(error) if purpose == Purpose::Confirm => return Status::Failed(error),
-            // A full disk or a full connection pool says nothing about who owns the site.
+            // An error such as a full disk or an exhausted connection pool does not affect ownership.
             Err(_) if matches!(before, Status::Open) => Status::Open,
             Err(error) => Status::Failed(error),
         };
@@ -220,13 +221,13 @@ impl Guard {
             let stored = match site.read_mark(&name).await {
                 Ok(StoredMark::Present(text)) => Some(text),
                 Ok(StoredMark::Absent) => None,
-                // The mark of a standby can lag by any amount. It is checked once the standby is promoted.
+                // A standby's marker can lag by any amount. It is checked once the standby is promoted.
                 Ok(StoredMark::Inaccessible) => {
                     state.observation = None;
                     return Ok(Status::Open);
                 }
                 Err(error) if error.kind() == ErrorKind::SiteUnavailable => {
-                    // The previous owner could not renew its mark either.
+                    // The previous owner could not renew its marker during the outage either.
                     state.observation = None;
                     failure = error;
                     continue;
@@ -240,7 +241,7 @@ impl Guard {
         Ok(Status::Failed(failure))
     }
 
-    /// Acts on the text of the site's mark. Returns `None` if the mark must be read again.
+    /// Acts on the site's stored marker. Returns `None` if the marker must be read again.
     async fn act(
         &self,
         state: &mut CheckState,
@@ -250,7 +251,7 @@ impl Guard {
     ) -> Result<Option<Status>> {
         let Context { holder, directory, leads, is_replicated, .. } = *self.context;
         let name = &self.definition.name;
-        // A damaged mark counts as a lost one.
+        // A corrupt marker is treated as missing.
         let found: Option<Mark> = stored.and_then(|text| serde_json::from_str(text).ok());
         let record = self.context.load(self.definition.id).await?;
         let is_own = found.is_some_and(|mark| mark.holder == holder);
@@ -301,18 +302,18 @@ impl Guard {
         match self.write(site, &record, (stored, found), next).await {
             Ok(true) => state.holds = true,
             Ok(false) => return Ok(None),
-            // The site is usable without a mark.
+            // The site is usable without a marker.
             Err(error) if error.kind() == ErrorKind::InsufficientPrivilege => {
                 if state.denied_at.replace(Instant::now()).is_none() {
-                    tracing::warn!(site = name, %error, "cannot write the ownership mark; the site is not protected");
+                    tracing::warn!(site = name, %error, "could not write the ownership marker; the site is not protected");
                 }
             }
-            Err(error) => tracing::debug!(site = name, %error, "could not write the ownership mark"),
+            Err(error) => tracing::debug!(site = name, %error, "could not write the ownership marker"),
         }
         Ok(Some(Status::Open))
     }
 
-    /// Replaces the site's mark. Returns false if the site no longer holds `stored`.
+    /// Replaces the site's marker. Returns false if the site no longer holds `stored`.
     async fn write(
         &self,
         site: &dyn Site,
@@ -321,13 +322,13 @@ impl Guard {
         next: Mark,
     ) -> Result<bool> {
         let id = self.definition.id;
-        let text =
-            serde_json::to_string(&next).map_err(|e| Error::internal(format!("could not encode a mark: {e}")))?;
+        let text = serde_json::to_string(&next)
+            .map_err(|e| Error::internal(format!("could not encode ownership marker: {e}")))?;
         self.context.store(id, &record.announcing(found, next)).await?;
         if !site.swap_mark(&self.context.mark_name(id), stored, &text).await? {
             return Ok(false);
         }
-        // A plain renewal is confirmed by the next one.
+        // A regular renewal is confirmed by the next one.
         if found.is_none_or(|mark| next.count - mark.count > 1) {
             self.context.store(id, &Record::confirming(next)).await?;
         }
@@ -372,7 +373,7 @@ impl Guard {
     }
 }
 
-/// Observes the mark of a previous owner. Returns `None` once that owner counts as gone.
+/// Observes the marker of a previous owner. Returns `None` once that owner is considered dead.
 fn observe(observation: &mut Option<Observation>, found: Option<Mark>) -> Option<Status> {
     let count = found.map_or(0, |mark| mark.count);
     let seen = observation.get_or_insert_with(|| Observation { count, since: Instant::now(), has_advanced: false });

@@ -1,61 +1,63 @@
-//! Ownership marks, and the rules that compare a site's mark with what the data directory remembers. No I/O.
+//! Ownership markers, and the rules for comparing a site's marker with the data directory's record. Performs no I/O.
 //!
-//! Invariant: a mark is in the durable [`Record`] before it is sent to the site. After any crash, the site therefore
-//! holds a recorded mark unless the site or the directory was replaced.
+//! Invariant: a marker is stored in the durable [`MarkerRecord`] before it is sent to the site. After any crash, the
+//! site therefore holds a recorded marker unless the site or the directory was replaced.
 
 use serde::{Deserialize, Serialize};
 
-/// How many confirmed renewals a site may lack without counting as restored: a promoted standby can lag slightly.
+/// Number of confirmed renewals that a site may lack without being considered restored. A promoted standby can lag
+/// slightly.
 const TOLERATED_LAG: u64 = 1;
 
-/// The step at a start and at an orderly stop. It exceeds the tolerance, so a rollback across either is detected.
+/// The counter increment at startup and at a clean shutdown. It exceeds the tolerated lag, so a rollback across either
+/// is detected.
 const LARGE_STEP: u64 = 10;
 
-/// The number of unconfirmed marks that a record keeps.
+/// Maximum number of unconfirmed markers in a record.
 const MAX_PENDING: usize = 8;
 
 /// The value that the owner of a site stores there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Mark {
-    /// A random number that identifies the writer's run.
+    /// A random number that identifies the writer's incarnation.
     pub(super) holder: u64,
     /// The identity of the writer's data directory.
     pub(super) directory: u64,
-    /// Grows with every write.
+    /// A counter that increases with every write.
     pub(super) count: u64,
-    /// True if the writer has stopped in order.
+    /// True if the writer has shut down cleanly.
     pub(super) released: bool,
 }
 
-/// What the data directory remembers about the mark of one site.
+/// The data directory's record of one site's marker.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The last mark that was seen at the site.
+    /// The last marker seen on the site.
     confirmed: Option<Mark>,
-    /// Marks that were sent since then and may have arrived.
+    /// Markers sent since then, which may have been stored.
     pending: Vec<Mark>,
 }
 
 /// The state of a site relative to the data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Comparison {
-    /// The site holds a mark that the directory remembers.
+    /// The site holds a marker that the directory has recorded.
     Current,
-    /// The site was used by a run that the directory does not know: the directory is a copy or a backup.
+    /// The site was used by an incarnation unknown to the directory, so the directory is a copy or a backup.
     Ahead,
-    /// The site has lost marks: it was emptied or restored.
+    /// The site's marker is missing or outdated, so the site was emptied or restored.
     Behind,
 }
 
 impl Record {
-    /// The record of a site that is known to hold `mark`.
+    /// Returns the record of a site that is known to hold `mark`.
     pub(super) fn confirming(mark: Mark) -> Record {
         Record { confirmed: Some(mark), pending: vec![] }
     }
 
-    /// The record to store before `next` replaces `found` at the site.
+    /// Returns the record to store before `next` replaces `found` on the site.
     pub(super) fn announcing(&self, found: Option<Mark>, next: Mark) -> Record {
-        // An earlier attempt can still arrive as long as the site holds the mark that it expects.
+        // An earlier attempt can still succeed as long as the site holds the marker that it expects.
         let mut pending = if found == self.confirmed { self.pending.clone() } else { vec![] };
         if !pending.contains(&next) {
             pending.push(next);
@@ -79,9 +81,10 @@ impl Record {
         }
     }
 
-    /// True if the site's previous owner may still be running, as seen from `directory`. A data directory is locked
-    /// while it is in use, so an owner that ran in the same directory has ended. In a cluster of several nodes
-    /// (`is_replicated`), the election has fenced every owner that the record knows.
+    /// Returns true if the site's previous owner may still be running, as seen from `directory`.
+    ///
+    /// A data directory is locked while in use, so an owner that ran in the same directory has stopped. In a cluster of
+    /// several nodes (`is_replicated`), the election has fenced every owner in the record.
     pub(super) fn owner_may_run(&self, found: Option<Mark>, directory: u64, is_replicated: bool) -> bool {
         let is_elsewhere = |mark: Mark| mark.directory != directory;
         match self.compare(found) {
@@ -91,7 +94,7 @@ impl Record {
         }
     }
 
-    /// The mark with which `holder` replaces `found`.
+    /// Returns the marker with which `holder` replaces `found`.
     pub(super) fn next(&self, found: Option<Mark>, holder: u64, directory: u64, released: bool) -> Mark {
         let highest = found.into_iter().chain(self.confirmed).map(|mark| mark.count).max().unwrap_or(0);
         let renews = !released && found.is_some_and(|mark| mark.holder == holder);
@@ -107,7 +110,7 @@ mod tests {
     const HERE: u64 = 1;
     const ELSEWHERE: u64 = 2;
 
-    /// The record and the site's mark after each of `count` writes by one holder.
+    /// Returns the record and the site's marker after each of `count` writes by one holder.
     fn history(count: usize) -> Vec<(Record, Option<Mark>)> {
         let mut states = vec![(Record::default(), None)];
         for at in 0..count {

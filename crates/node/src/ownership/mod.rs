@@ -1,11 +1,11 @@
 //! Ownership of PostgreSQL and MySQL sites. Detects a copied data directory, and a site that was emptied or restored.
 //!
-//! The standalone server, or the cluster's coordinator, keeps a mark at each site and advances it every few seconds by
-//! compare-and-swap. The data directory remembers the mark. `mark` compares the two, `guard` acts on the result, and
-//! `site` puts the guard in front of the site. The other nodes of a cluster only compare.
+//! The standalone server or the cluster coordinator stores an ownership marker on each site, and advances it every few
+//! seconds by compare-and-swap. The data directory records the expected marker. `mark` compares the two, `guard` acts
+//! on the result, and `site` wraps a site with its guard. The other nodes of a cluster only compare.
 //!
-//! Invariant: a server does not use a site whose mark another running server renews. A site that has lost marks is not
-//! used until the catalog records the loss.
+//! Invariant: a server does not use a site whose marker is renewed by another running server. A site whose marker has
+//! gone back is not used until the catalog records the data loss.
 
 mod guard;
 mod mark;
@@ -33,7 +33,7 @@ const FORMAT: u32 = 1;
 /// The key of a standalone server's [`DataDirectory`].
 const DIRECTORY_KEY: &[u8] = b"directory";
 
-/// How long an orderly stop waits for the sites to store their final marks.
+/// Time that a clean shutdown waits for the sites to store their final markers.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Updates the catalog and the replicas when a monitor finds that a site and the data directory disagree.
@@ -49,14 +49,14 @@ pub(crate) trait DataLossHandler: Send + Sync {
     async fn site_is_newer(&self, site: SiteId) -> Result<()>;
 }
 
-/// What the guards of one run have in common.
+/// State shared by all guards of one incarnation.
 struct Context {
     cluster: ClusterId,
-    /// A random number that identifies this run.
+    /// A random number that identifies this incarnation.
     holder: u64,
     /// The identity of the data directory.
     directory: u64,
-    /// True if this node writes the marks.
+    /// True if this node writes the markers.
     leads: bool,
     /// True in a cluster of several nodes.
     is_replicated: bool,
@@ -65,7 +65,8 @@ struct Context {
 }
 
 impl Context {
-    /// The name of a site's mark. Several sites and several Atoll databases can share a schema.
+    /// Returns the name of a site's marker, which is unique because several sites and Atoll databases can share a
+    /// schema.
     fn mark_name(&self, site: SiteId) -> String {
         format!("{}/{site}", self.cluster)
     }
@@ -79,7 +80,7 @@ impl Context {
 
     async fn load(&self, site: SiteId) -> Result<Record> {
         let branch = self.branch().await?;
-        let record = persist::read::<Record>(&*branch, "mark of a site", &record_key(site), FORMAT)?;
+        let record = persist::read::<Record>(&*branch, "ownership marker", &record_key(site), FORMAT)?;
         branch.rollback();
         Ok(record.unwrap_or_default())
     }
@@ -96,18 +97,20 @@ fn record_key(site: SiteId) -> Vec<u8> {
     format!("site-mark/{site}").into_bytes()
 }
 
-/// The guards of a node's database sites. Bounded by the number of sites ever created.
+/// The guards of a node's external database sites. Bounded by the number of sites ever created.
 #[derive(Default)]
 pub(crate) struct Ownership {
-    /// Unset if the environment has no data directory; sites are then used without marks.
+    /// Unset if the environment has no data directory. Sites are then used without markers.
     context: OnceLock<Arc<Context>>,
     directory: OnceLock<DataDirectory>,
     guards: RwLock<HashMap<SiteId, Arc<Guard>>>,
 }
 
 impl Ownership {
-    /// Turns the checks on; call it before any database site is opened. `nodes` is the size of the cluster. Returns
-    /// true if a standalone server last ran in another directory, or before the machine was restarted.
+    /// Enables the ownership checks. Must be called before any external database is opened. `nodes` is the size of the
+    /// cluster.
+    ///
+    /// Returns true if a standalone server last ran in another directory, or before the machine was restarted.
     pub(crate) async fn start(
         &self,
         directory: u64,
@@ -120,7 +123,7 @@ impl Ownership {
         let mut is_relocated = false;
         if links.is_none() {
             let branch = home.begin(BranchOptions::default()).await?;
-            match persist::read::<DataDirectory>(&*branch, "identity of the directory", DIRECTORY_KEY, FORMAT)? {
+            match persist::read::<DataDirectory>(&*branch, "data directory ID", DIRECTORY_KEY, FORMAT)? {
                 Some(stored) if stored.id == directory => current = stored,
                 stored => {
                     is_relocated = stored.is_some();
@@ -156,7 +159,7 @@ impl Ownership {
         Ok(())
     }
 
-    /// Puts a site behind its guard. A site whose options are only being tried has none.
+    /// Wraps a site with its guard. A site opened with uncommitted options has no guard.
     pub(crate) fn guarded(&self, definition: &Definition, site: Arc<dyn Site>) -> Arc<dyn Site> {
         match self.guard(definition.id).filter(|guard| guard.definition.options == definition.options) {
             Some(guard) => Arc::new(GuardedSite { site, guard }),
@@ -176,14 +179,14 @@ impl Ownership {
         self.guards.read().values().cloned().collect()
     }
 
-    /// Gives a site a mark, because a transaction is being prepared there.
+    /// Ensures that a site gets a marker, because a transaction is being prepared there.
     pub(crate) fn require_mark(&self, participant: ParticipantId) {
         if let Some(guard) = self.guard_of(participant) {
             guard.require_mark();
         }
     }
 
-    /// True if the prepared transactions at a site are newer than the decision log.
+    /// Returns true if the prepared transactions on a site are newer than the decision log.
     pub(crate) fn is_unresolved(&self, participant: ParticipantId) -> bool {
         self.guard_of(participant).is_some_and(|guard| matches!(guard.status(), Status::Unresolved(_)))
     }
@@ -194,23 +197,23 @@ impl Ownership {
         guard.verify(&*guard.probe, Purpose::Confirm).await
     }
 
-    /// Waits, for a limited time, until each site is taken over, refused or found to be down. Only a relocated
-    /// directory has to outwait a previous owner.
+    /// Waits for a limited time until each site is taken over, rejected or found to be down. Only a relocated directory
+    /// must wait for a previous owner to expire.
     pub(crate) async fn await_takeover(&self, is_relocated: bool) {
         let guards = self.all();
         let checks = join_all(guards.iter().map(|guard| guard.admit(&*guard.probe)));
-        // The guards log what they find, and go on in the background.
+        // The guards log their results and continue in the background.
         let limit = RENEWAL_INTERVAL + if is_relocated { TAKEOVER_DELAY } else { Duration::ZERO };
         let _ = tokio::time::timeout(limit, checks).await;
     }
 
-    /// Writes the final marks, so that the directory can start elsewhere without a delay.
+    /// Writes the final markers, so that the directory can start elsewhere without a delay.
     pub(crate) async fn release(&self) {
         let guards = self.all();
         guards.iter().for_each(|guard| guard.retire());
         let open = guards.iter().filter(|guard| matches!(guard.status(), Status::Open));
         let writes = join_all(open.map(|guard| guard.check(&*guard.probe, Purpose::Release)));
-        // Without a final mark, the stop counts as a crash.
+        // Without a final marker, the shutdown is treated as a crash.
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, writes).await;
     }
 
@@ -245,7 +248,7 @@ impl Ownership {
     }
 }
 
-/// Renews a site's mark and handles the loss of its data, until the site is dropped or altered, or the node stops.
+/// Renews a site's marker and handles the loss of its data, until the site is dropped or altered or the node stops.
 async fn monitor(handler: Weak<dyn DataLossHandler>, guard: Arc<Guard>) {
     let site = guard.definition.id;
 

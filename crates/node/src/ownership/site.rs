@@ -1,7 +1,7 @@
-//! A database site behind its [`Guard`].
+//! An external database site wrapped with its [`OwnershipGuard`].
 //!
-//! Invariant: rows are read or written only while the guard is open, and whatever can destroy another server's work
-//! (recovery, purging, ending connections) follows a new check.
+//! Invariant: rows are read or written only while the guard is open. Any operation that can destroy another server's
+//! work (recovery, purging, terminating connections) is preceded by a new check.
 
 use super::guard::{Guard, Purpose, Status};
 use atoll_macros::dyn_async;
@@ -92,7 +92,7 @@ impl Site for GuardedSite {
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
-        // The check comes second because a standby, whose mark is not checked, could be promoted in between.
+        // Check afterwards, because a standby, whose marker is not checked, could be promoted in between.
         let names = self.site.in_doubt().await?;
         self.guard.verify(&*self.site, Purpose::Verify).await?;
         Ok(names)
@@ -107,7 +107,7 @@ impl Site for GuardedSite {
         }
     }
 
-    /// Needs no check: the name belongs to a transaction of this run, or comes from one of the lists above.
+    /// Needs no check, because the name belongs to a transaction of this incarnation or comes from a checked list.
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished> {
         self.site.finish(name, commit).await
     }
@@ -125,7 +125,7 @@ impl Site for GuardedSite {
     }
 
     async fn refuse(&self, lost: Lost) -> Result<()> {
-        // Fencing has little time, and must not fail once this server is known to own the site.
+        // Fencing has a short deadline, and must not fail once this server is known to own the site.
         if matches!(self.guard.status(), Status::Pending | Status::Failed(_) | Status::Refused) {
             self.guard.verify(&*self.site, Purpose::Inspect).await?;
         }

@@ -1,8 +1,10 @@
-//! The task that sees one succession through: the sources' rows go to the heirs, chunk by chunk and a transaction each; the digests are compared; the heirs serve.
+//! The task that runs one repartition. It copies the rows of the source fragments to the targets, with one transaction
+//! per chunk, compares the digests, and then switches to the targets.
 //!
-//! How far it is, is not kept: after a crash it begins at the first row, and writes only those that are missing.
+//! Progress is not persisted. After a crash the task starts again at the first row, and writes only the missing rows.
 //!
-//! Invariants: a transaction that holds rows waits for no other row; what fails in a way that may pass is tried again, and anything else gives the succession up.
+//! Invariants: a transaction that holds row locks never waits for another row. Transient errors are retried, and any
+//! other error aborts the repartition.
 
 use super::{Attempt, SplitManager, orders};
 use crate::context::NodeContext;
@@ -22,16 +24,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Pauses after failures.
+/// Backoff after transient errors.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(50), most: Duration::from_secs(5) };
 
-/// How long the switch waits for writers, and so new writers for it, before it makes room.
+/// Time that the switch waits for existing writers, while blocking new ones, before it backs off.
 const SWITCH: Duration = Duration::from_secs(5);
 
-/// How long a site may be down that writers need only for the heirs.
+/// Time for which a site that only the targets use may be down before the repartition is aborted.
 const DOWN: Duration = Duration::from_secs(3);
 
-/// Sees to it that each succession has its task.
+/// Starts a task for every repartition that has none.
 pub(super) fn start_tasks(splits: &Arc<SplitManager>, catalog: &Catalog) {
     for root in catalog.tables.values().filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. })) {
         let Some(attempt) = root.heirs().first().map(|heir| heir.id) else { continue };
@@ -60,15 +62,15 @@ fn shown(catalog: &Catalog, root: &Table) -> MoveInfo {
     }
 }
 
-/// What is left to do.
+/// A remaining step of a repartition.
 enum Work {
-    /// The rows of a source behind a key go to the heirs.
+    /// Copies the rows of a source fragment after a key to the targets.
     Copy {
         table: RelationId,
         at: usize,
         after: Option<Key>,
     },
-    /// These of its rows do, which others have held.
+    /// Copies rows that were skipped because other transactions had locked them.
     Held {
         table: RelationId,
         at: usize,
@@ -80,12 +82,12 @@ enum Work {
 }
 
 struct Builder {
-    /// The table that the others are derived from, as it was at the beginning.
+    /// The root of the co-located tables, as of the start of the task.
     root: Arc<Table>,
     attempt: Attempt,
     work: VecDeque<Work>,
     pace: Pace,
-    /// Since when a site has been down.
+    /// Time since which a site has been down.
     down_since: Option<Instant>,
 }
 
@@ -129,7 +131,7 @@ impl Builder {
             .is_some_and(|now| now.splitting.generation > self.root.splitting.generation)
         {
             let heirs: Vec<&str> = self.root.heirs().iter().map(|heir| heir.name.as_str()).collect();
-            tracing::info!(table, heirs = heirs.join(", "), "new fragments serve");
+            tracing::info!(table, heirs = heirs.join(", "), "new fragments are now serving");
             splits.end(self.attempt, "done", None);
         } else if splits.given_up(self.attempt).is_none() {
             splits.end(self.attempt, "cancelled", None);
@@ -147,13 +149,13 @@ impl Builder {
         let passes =
             copies::passes(&error) || matches!(error.kind(), AdminShutdown | CannotConnectNow | CoordinatorChanged);
         if (passes && !is_too_long) || matches!(self.work.front(), Some(Work::GiveUp(_))) {
-            tracing::info!(table = self.root.name, %error, "a change of fragments is held up");
+            tracing::info!(table = self.root.name, %error, "repartition is delayed");
         } else {
             self.work = [Work::GiveUp(error)].into();
         }
     }
 
-    /// Whether writers of a source need a site that they would not need without the heirs.
+    /// Returns true if the targets make writers of a source depend on an additional site.
     fn has_heirs_elsewhere(&self) -> bool {
         let is_at_all =
             |site: &SiteId| self.root.sources().iter().all(|at| self.root.fragments[*at].replicas.contains(site));
@@ -166,7 +168,7 @@ impl Builder {
         }
     }
 
-    /// Does the next piece of work, which stays the next one if that fails.
+    /// Runs the next step. A failed step stays at the front of the queue.
     async fn step(&mut self, manager: &SplitManager) -> Result<()> {
         let follows = match self.work.front() {
             Some(Work::Copy { table, at, after }) => {
@@ -198,18 +200,18 @@ impl Builder {
         Ok(())
     }
 
-    /// A table of this succession, as a transaction sees it.
+    /// Returns a table of this repartition as `txn` sees it.
     fn table(&self, txn: &Txn, id: RelationId) -> Result<Arc<Table>> {
         let catalog = txn.catalog();
         let table = catalog.tables.get(&id).filter(|_| self.is_under_way(&catalog)).cloned();
-        table.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "the change of fragments was given up"))
+        table.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "the fragment split or merge was aborted"))
     }
 
-    /// One chunk; the answer is what follows from it.
+    /// Copies one chunk and returns the follow-up steps.
     async fn copy(&self, manager: &SplitManager, id: RelationId, at: usize, after: Option<Key>) -> Result<Vec<Work>> {
         let txn = Txn::begin(&manager.node, maintenance_options());
         let table = self.table(&txn, id)?;
-        // With this lock all have ended who wrote before there were heirs.
+        // This lock waits for all writers that started before the targets existed.
         txn.lock_table(&table, TableLock::Write).await?;
         let source = route::first_replica(&table, at)?;
         let run =
@@ -231,7 +233,8 @@ impl Builder {
         Ok(held.into_iter().chain(rest).collect())
     }
 
-    /// Gives rows to the heirs, in a transaction; the answer is what is left of that.
+    /// Copies the rows with the given keys to the targets in one transaction. Returns a step for any rows that were
+    /// skipped.
     async fn bequeath(
         &self,
         node: &Arc<NodeContext>,
@@ -251,7 +254,7 @@ impl Builder {
         Ok((!keys.is_empty()).then_some(Work::Held { table: id, at, keys }))
     }
 
-    /// A transaction that alone can change the catalog, in which this succession is under way.
+    /// Begins a transaction that holds the catalog lock, and checks that the repartition is still in progress.
     async fn in_charge(&self, node: &Arc<NodeContext>) -> Result<Arc<Txn>> {
         let txn = Txn::begin(node, BranchOptions { lock_timeout: SWITCH, ..maintenance_options() });
         txn.lock_definitions(&[]).await?;
@@ -273,8 +276,8 @@ impl Builder {
     async fn give_up(&self, manager: &SplitManager, error: &Error) -> Result<()> {
         let txn = self.in_charge(&manager.node).await?;
         txn.apply(orders::step(&self.root.name, SuccessionStep::GiveUp)).await?;
-        tracing::error!(table = self.root.name, %error, "a change of fragments is given up");
-        // First, so that whoever waits finds the reason.
+        tracing::error!(table = self.root.name, %error, "aborting repartition");
+        // Record the error before committing, so that waiting sessions find it.
         manager.end(self.attempt, "failed", Some(error.clone()));
         txn.commit().await.map(drop)
     }

@@ -1,6 +1,8 @@
-//! Splitting and merging by load: for tables with `auto_split` all the time, at the node that leads; for any, when somebody asks.
+//! Load-based splitting and merging. Runs continuously on the coordinator for tables with `auto_split`, and on request
+//! for any table.
 //!
-//! Invariant: what is decided here is an order like any other, so a wrong decision costs time and never a row.
+//! Invariant: every decision is executed like a manual split or merge, so a wrong decision costs time but never loses a
+//! row.
 
 use super::load::{self, Load};
 use super::policy::{self, Decision, MOST_FRAGMENTS, Obstacle, Policy};
@@ -14,14 +16,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often loads are looked at.
+/// Interval between load checks.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// For whoever asks: operations per second, and operations in all, below which nothing is hot.
+/// Minimum operations per second for a fragment to count as hot in an on-request check.
 const ASKED_RATE: f64 = 2.0;
 const ASKED_OPERATIONS: f64 = 20.0;
 
-/// Goes round until the node is gone.
+/// Evaluates the policy periodically until the node is dropped.
 pub(super) async fn run(manager: Weak<SplitManager>) {
     let (began, mut policies) = (Instant::now(), BTreeMap::<RelationId, Policy>::new());
     loop {
@@ -39,15 +41,15 @@ pub(super) async fn run(manager: Weak<SplitManager>) {
                 Some(Decision::Merge(a, b)) => Reshape::Merge(name(a), name(b)),
                 None => continue,
             };
-            tracing::info!(table = root.name, ?reshape, "the load calls for other fragments");
+            tracing::info!(table = root.name, ?reshape, "repartitioning a table because of its load");
             if let Err(error) = orders::begin(&manager.node, &root.name, reshape, true).await {
-                tracing::info!(table = root.name, %error, "the fragments stay as they are for now");
+                tracing::info!(table = root.name, %error, "could not start load-based repartition");
             }
         }
     }
 }
 
-/// One round now, which waits for what it begins.
+/// Splits the hot fragments now, and waits for the splits to finish.
 pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Result<Vec<HotFragment>> {
     let catalog = manager.node.catalog.latest();
     let roots: Vec<&Arc<Table>> = match table {
@@ -57,7 +59,7 @@ pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Re
         }
         None => {
             let divides = |t: &&Arc<Table>| matches!(t.fragmentation, Fragmentation::Hash(_) | Fragmentation::Range(_));
-            // The only fragment of a table has all of its load, which says nothing.
+            // Skip tables with a single fragment, which trivially has all of the load.
             let has_several = |t: &&Arc<Table>| t.fragments.len() > 1 || t.splitting.auto;
             catalog
                 .tables
@@ -68,7 +70,7 @@ pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Re
                 .collect()
         }
     };
-    // All are judged by the same moment.
+    // Sample all tables before splitting any, so that they are judged at the same time.
     let together: Vec<_> = roots.iter().map(|root| catalog.co_located_tables(root.id)).collect();
     let loads = join_all(together.iter().map(|tables| load::together(&manager.node, tables))).await;
     let mut found = vec![];
@@ -88,7 +90,8 @@ pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Re
     Ok(found)
 }
 
-/// The loads of late, with their floor; of a table that is idle now, all that was counted.
+/// Returns the recent rates and the minimum for being hot. For a table that is idle now, uses the total operation
+/// counts instead.
 fn weights(loads: &[Load]) -> (Vec<f64>, f64) {
     if loads.iter().any(|load| load.per_second >= ASKED_RATE) {
         (loads.iter().map(|load| load.per_second).collect(), ASKED_RATE)
@@ -97,14 +100,14 @@ fn weights(loads: &[Load]) -> (Vec<f64>, f64) {
     }
 }
 
-/// Splits a hot fragment if that helps: what was done, and what there is to say of it.
+/// Splits a hot fragment if that helps. Returns the action taken and its description.
 async fn split(manager: &SplitManager, root: &Table, at: usize, load: &Load) -> (&'static str, String) {
     let why = match policy::obstacle(root, at, load) {
-        Some(Obstacle::Kind) => "only fragments by hash and by range are split".to_owned(),
-        Some(Obstacle::TooMany) => format!("a table is split by load into {MOST_FRAGMENTS} fragments at most"),
+        Some(Obstacle::Kind) => "only hash and range fragments can be split".to_owned(),
+        Some(Obstacle::TooMany) => format!("load-based splitting is limited to {MOST_FRAGMENTS} fragments per table"),
         Some(Obstacle::OneKey(key)) => {
             let columns: Vec<_> = root.fragmentation_positions().into_iter().map(|at| root.columns[at].id).collect();
-            format!("most of it is for the key {}, whose rows SALT KEY can spread", root.describe(&columns, &key))
+            format!("most of it is on key {}, whose rows can be spread with SALT KEY", root.describe(&columns, &key))
         }
         None => {
             let reshape = Reshape::Split { fragment: root.fragments[at].name.clone(), at: None };
@@ -113,7 +116,7 @@ async fn split(manager: &SplitManager, root: &Table, at: usize, load: &Load) -> 
                 orders::wait_for(manager, &begun).await.map(|()| begun.heirs)
             };
             return match splitting.await {
-                Ok(heirs) => ("split", format!("now {}", heirs.join(" and "))),
+                Ok(heirs) => ("split", format!("split into {}", heirs.join(" and "))),
                 Err(error) => ("failed", error.message().to_owned()),
             };
         }

@@ -1,6 +1,6 @@
-//! The load of a fragment over all nodes, and what its keys tell.
+//! The load on a fragment across all nodes, and analysis of its key distribution.
 //!
-//! Invariant: a load is advice: a node that does not answer is left out, and nothing that is right depends on it.
+//! Invariant: load figures are advisory. Unresponsive nodes are omitted, and correctness never depends on them.
 
 use crate::context::NodeContext;
 use crate::meter::{Reading, TOLD};
@@ -11,23 +11,23 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Keys of a sample below which it tells nothing.
+/// Minimum number of keys for a sample to be meaningful.
 const TELLING: usize = 16;
 
-/// The part of the load with which one key is all that matters.
+/// Share of the load above which a single key is dominant.
 const DOMINANT: f64 = 0.75;
 
-/// The part of a sample's steps that go up, with which the load moves along the key.
+/// Share of ascending steps in a sample above which the load is considered to move along the key.
 const ASCENDING: f64 = 0.9;
 
-/// What is asked of a fragment, or of those that correspond to each other.
+/// The load on a fragment, or on a set of co-located fragments.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Load {
     pub(super) operations: u64,
     pub(super) per_second: f64,
-    /// The heaviest keys, the heaviest first.
+    /// The most frequent keys, in descending order of frequency.
     pub(super) heavy: Vec<(Key, u64)>,
-    /// Keys of late with their weights; those of one node in the order of their operations.
+    /// Recently used keys with their weights. The keys from each node are in operation order.
     pub(super) sample: Vec<(Key, f64)>,
 }
 
@@ -46,7 +46,7 @@ impl Load {
         self.sample.extend(other.sample);
     }
 
-    /// The key that has most of the load: of late, or else ever.
+    /// Returns the key that dominates the recent load, or the total load if the sample is too small.
     pub(super) fn dominant_key(&self) -> Option<Key> {
         if self.sample.len() < TELLING {
             let (key, count) = self.heavy.first()?;
@@ -57,12 +57,13 @@ impl Load {
         keys.into_iter().find(|(_, weight)| *weight >= DOMINANT * all).map(|(key, _)| key.clone())
     }
 
-    /// The key that halves the load of late.
+    /// Returns the weighted median key of the recent load.
     pub(super) fn halving_key(&self) -> Option<Key> {
         if self.sample.len() < TELLING { None } else { halving(&self.sample) }
     }
 
-    /// Whether later operations are for greater keys, so that the upper heir of a range would have them all.
+    /// Returns true if later operations use greater keys, so that the upper half of a split range would get all of
+    /// them.
     pub(super) fn ascends(&self) -> bool {
         let steps = self.sample.windows(2).map(|pair| compare_keys(&pair[0].0, &pair[1].0)).filter(|step| step.is_ne());
         let (up, all) = steps.fold((0, 0), |(up, all), step| (up + usize::from(step.is_lt()), all + 1));
@@ -70,7 +71,7 @@ impl Load {
     }
 }
 
-/// Each key once, in order, with all its weight. Those with a NULL have no order, and are in no range.
+/// Returns the distinct keys in order, with their summed weights. Omits keys that contain NULL, which are in no range.
 fn summed(keys: &[(Key, f64)]) -> Vec<(&Key, f64)> {
     let mut keys: Vec<&(Key, f64)> = keys.iter().filter(|(key, _)| !key.iter().any(Value::is_null)).collect();
     keys.sort_by(|a, b| compare_keys(&a.0, &b.0));
@@ -78,7 +79,7 @@ fn summed(keys: &[(Key, f64)]) -> Vec<(&Key, f64)> {
     equal.map(|equal| (&equal[0].0, equal.iter().map(|(_, weight)| weight).sum())).collect()
 }
 
-/// The key below which as nearly half of the weight is as can be, and some of it.
+/// Returns the key that divides the weight most evenly, with at least one key below it.
 pub(super) fn halving(keys: &[(Key, f64)]) -> Option<Key> {
     let keys = summed(keys);
     let half = keys.iter().map(|(_, weight)| weight).sum::<f64>() / 2.0;
@@ -89,7 +90,7 @@ pub(super) fn halving(keys: &[(Key, f64)]) -> Option<Key> {
     cuts.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(key, _)| key.clone())
 }
 
-/// Asks all nodes: for some tables, with samples; or for all, without.
+/// Collects the load from all nodes: with samples for the given tables, or without samples for all tables.
 pub(super) async fn gather(node: &Arc<NodeContext>, tables: Option<Vec<RelationId>>) -> BTreeMap<FragmentId, Load> {
     let own = node.meters.read(tables.as_deref());
     let mut loads: BTreeMap<FragmentId, Load> = BTreeMap::new();
@@ -100,12 +101,12 @@ pub(super) async fn gather(node: &Arc<NodeContext>, tables: Option<Vec<RelationI
     loads
 }
 
-/// The loads of tables that lie together, by the position of their fragments.
+/// Returns the combined load of co-located tables, by fragment position.
 pub(super) async fn together(node: &Arc<NodeContext>, tables: &[Arc<Table>]) -> Vec<Load> {
     let mut gathered = gather(node, Some(tables.iter().map(|table| table.id).collect())).await;
     let mut loads = vec![Load::default(); tables.first().map_or(0, |root| root.fragments.len())];
     for table in tables {
-        // Its keys are those of the parent's rows, not those that place them.
+        // An indirectly derived table's keys identify parent rows and are not fragmentation keys.
         let has_other_keys = matches!(table.fragmentation, Fragmentation::Derived { direct: false, .. });
         for (sum, fragment) in loads.iter_mut().zip(&table.fragments) {
             let load = gathered.remove(&fragment.id).unwrap_or_default();

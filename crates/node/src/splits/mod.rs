@@ -1,12 +1,14 @@
 //! Fragments that are split, merged and salted while their tables are used, by order or by their load.
 //!
-//! The catalog says which *heirs* are to take the place of which *sources* (`Table::splitting`); all writers write the heirs as well (`transaction/heirs.rs`).
-//! [`orders`] begins such a succession; at the node that leads, a task for each brings the heirs the rows that were there before, and switches ([`build`]).
-//! Every node counts what its transactions ask of each fragment ([`meter`]); [`load`] adds that up, [`policy`] says what follows from it, without
-//! I/O, and [`hot`] does that.
+//! The catalog says which *heirs* are to take the place of which *sources* (`Table::splitting`); all writers write the
+//! heirs as well (`transaction/heirs.rs`). [`orders`] begins such a succession; at the node that leads, a task for each
+//! brings the heirs the rows that were there before, and switches ([`build`]). Every node counts what its transactions
+//! ask of each fragment ([`meter`]); [`load`] adds that up, [`policy`] says what follows from it, without I/O, and
+//! [`hot`] does that.
 //!
-//! Invariants: whatever is begun is in the catalog, so it goes on after a crash; heirs that writers have kept up serve only after their digests were seen to add
-//! up to those of the sources; what cannot be brought to an end is given up, and leaves the table as it was.
+//! Invariants: whatever is begun is in the catalog, so it goes on after a crash; heirs that writers have kept up serve
+//! only after their digests were seen to add up to those of the sources; what cannot be brought to an end is given up,
+//! and leaves the table as it was.
 
 mod build;
 mod hot;
@@ -28,20 +30,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
-/// Ended successions that are remembered.
+/// Number of finished repartitions retained for `atoll.moves`.
 const REMEMBERED: usize = 100;
 
-/// One succession among all that there ever were: the id of its first heir, in the table that the others are derived from.
+/// Identifies a repartition by the ID of its first target fragment in the root table.
 type Attempt = FragmentId;
 
 /// Runs the tasks that split and merge fragments, and tracks their progress.
 pub(crate) struct SplitManager {
     node: Arc<NodeContext>,
-    /// Those that have a task here.
+    /// Repartitions that have a task on this node.
     building: Mutex<BTreeMap<Attempt, MoveInfo>>,
-    /// The last ones that have ended, with what they were given up for.
+    /// The most recently finished repartitions, each with its error if it failed.
     ended: Mutex<VecDeque<(Attempt, MoveInfo, Option<Error>)>>,
-    /// The catalog has changed.
+    /// Notified when the catalog changes.
     changed: Arc<Notify>,
 }
 
@@ -58,14 +60,14 @@ impl SplitManager {
         }
     }
 
-    /// Rows of `atoll.moves`.
+    /// Returns the rows of `atoll.moves`.
     pub(crate) fn moves(&self) -> Vec<MoveInfo> {
         let mut all: Vec<MoveInfo> = self.ended.lock().iter().map(|(_, info, _)| info.clone()).collect();
         all.extend(self.building.lock().values().cloned());
         all
     }
 
-    /// Why this node has given a succession up, or is about to.
+    /// Returns the error for which this node has aborted, or is about to abort, a repartition.
     pub(crate) fn given_up(&self, attempt: Attempt) -> Option<Error> {
         self.ended.lock().iter().find(|(ended, ..)| *ended == attempt)?.2.clone()
     }

@@ -1,6 +1,7 @@
-//! How a succession is begun, and waited for.
+//! Starts a repartition and waits for it to finish.
 //!
-//! Invariant: where writers cannot keep the heirs up to date, no catalog that has them is ever committed: one transaction begins, fills and switches.
+//! Invariant: if writers cannot keep the target fragments up to date, no catalog that lists them as targets is ever
+//! committed. A single transaction then starts, fills and switches.
 
 use super::{Attempt, SplitManager, load};
 use crate::context::NodeContext;
@@ -18,20 +19,21 @@ use futures::TryStreamExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long it is tried to begin while others use the table: by order, and by load, for which no writer is to wait long.
+/// Lock timeout for starting a manual repartition. A load-based one uses a shorter timeout, so that writers do not wait
+/// long.
 const LOCK: Duration = Duration::from_secs(30);
 const LOCK_BY_LOAD: Duration = Duration::from_secs(2);
 
-/// Keys of rows that are kept at most to find the middle one.
+/// Maximum number of row keys sampled to find the median.
 const SAMPLED: usize = 4096;
 
-/// A succession that was begun.
+/// A repartition that has been started.
 pub(super) struct Begun {
     table: RelationId,
     attempt: Attempt,
-    /// The table's, before the switch.
+    /// The table's generation before the switch.
     generation: u64,
-    /// The heirs' names.
+    /// The names of the target fragments.
     pub(super) heirs: Vec<String>,
 }
 
@@ -39,7 +41,7 @@ pub(super) async fn reshape(manager: &SplitManager, table: &str, reshape: Reshap
     wait_for(manager, &begin(&manager.node, table, reshape, false).await?).await
 }
 
-/// Begins a succession; one that is made under the tables' locks has ended as well.
+/// Starts a repartition. One that runs entirely under table locks has also finished on return.
 pub(super) async fn begin(node: &Arc<NodeContext>, table: &str, mut reshape: Reshape, by_load: bool) -> Result<Begun> {
     let catalog = node.catalog.latest();
     if let Reshape::Split { fragment, at: at @ None } = &mut reshape {
@@ -52,7 +54,7 @@ pub(super) async fn begin(node: &Arc<NodeContext>, table: &str, mut reshape: Res
     let catalog = txn.catalog();
     let tables = catalog.table(table).map(|table| catalog.co_located_tables(table.id)).unwrap_or_default();
     let Some((root, first)) = tables.first().and_then(|root| Some((root, root.heirs().first()?))) else {
-        return Err(Error::internal(format!("table \"{table}\" has got no heirs")));
+        return Err(Error::internal(format!("table \"{table}\" has no target fragments")));
     };
     if tables.iter().any(|table| table.fills_heirs_under_lock()) {
         for table in &tables {
@@ -70,14 +72,14 @@ pub(super) fn step(table: &str, step: SuccessionStep) -> CatalogCommand {
     CatalogCommand::Succession { table: table.to_owned(), step }
 }
 
-/// Has the heirs serve, and commits.
+/// Switches to the target fragments and commits.
 pub(super) async fn switch(node: &Arc<NodeContext>, txn: &Txn, table: &str) -> Result<()> {
     txn.apply(step(table, SuccessionStep::Switch)).await?;
     let _serving = node.serving.change_serving().await?;
     txn.commit().await.map(drop)
 }
 
-/// Returns when the heirs serve.
+/// Waits until the target fragments serve.
 pub(super) async fn wait_for(manager: &SplitManager, begun: &Begun) -> Result<()> {
     loop {
         let changed = manager.changed.notified();
@@ -96,17 +98,20 @@ pub(super) async fn wait_for(manager: &SplitManager, begun: &Begun) -> Result<()
 }
 
 fn cancelled() -> Error {
-    Error::new(ErrorKind::NotInPrerequisiteState, "the change of fragments was given up")
-        .detail("It was cancelled, or the table's definition or its copies have changed meanwhile.")
+    Error::new(ErrorKind::NotInPrerequisiteState, "the fragment split or merge was aborted")
+        .detail("It was cancelled, or the table's definition or replicas were changed concurrently.")
 }
 
 fn term_ended() -> Error {
-    Error::new(ErrorKind::StatementCompletionUnknown, "another node leads now; the change of fragments goes on there")
-        .hint("SELECT * FROM atoll.moves shows it.")
-        .indeterminate()
+    Error::new(
+        ErrorKind::StatementCompletionUnknown,
+        "the coordinator changed; the fragment split or merge continues on the new coordinator",
+    )
+    .hint("Use SELECT * FROM atoll.moves to see its progress.")
+    .indeterminate()
 }
 
-/// The key at which a range is split: the one that halves its load, or else its rows.
+/// Returns the key at which to split a range: the median of its load, or else of its rows.
 async fn halving_key(
     node: &Arc<NodeContext>,
     catalog: &Catalog,
@@ -122,7 +127,7 @@ async fn halving_key(
     }
 }
 
-/// About the middle one of the keys of a fragment's rows: of every second, fourth, … row, as there turn out to be more.
+/// Returns the approximate median key of a fragment's rows. The sampling stride doubles whenever the sample is full.
 async fn middle_key(node: &Arc<NodeContext>, table: &Arc<Table>, at: usize) -> Result<Option<Key>> {
     let txn = Txn::begin(node, BranchOptions { read_only: true, ..maintenance_options() });
     let mut rows = txn.storage().stored_columns(table, at, None, &table.fragmentation_positions()).await?;

@@ -1,9 +1,11 @@
-//! When fragments are split and merged by their load: a state machine without I/O, which is shown a table and its loads about every second.
+//! The policy for load-based splits and merges: a state machine without I/O that receives a table and its loads about
+//! once a second.
 //!
-//! A fragment is *hot* above a threshold that rises with the load of the others, so an even load splits nothing, however high, and splitting comes to an end.
+//! A fragment is *hot* above a threshold that rises with the load on the other fragments. An even load therefore never
+//! causes a split, however high it is, and splitting always terminates.
 //!
-//! Invariants: only what was split by load is merged by load; and only if the merged fragment has for long been far below the threshold at which it would be
-//! split, so a steady load never has one undo the other.
+//! Invariants: only fragments that were split by load are merged by load. They are merged only if their combined load
+//! has been far below the split threshold for a long time, so a steady load never causes oscillation.
 
 use super::load::Load;
 use crate::rows::Key;
@@ -11,52 +13,53 @@ use atoll_model::{FragmentBounds, FragmentId, Table, compare_bounds};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Operations per second below which nothing is hot by itself.
+/// Minimum operations per second for a fragment to be split automatically.
 pub(super) const FLOOR: f64 = 50.0;
 
-/// A hot fragment has so many times the mean load of the others,
+/// A hot fragment has at least this multiple of the mean load of the others.
 const ABOVE_OTHERS: f64 = 3.0;
-/// and this part of the table's.
+/// A hot fragment has at least this share of the table's load.
 const SHARE: f64 = 0.125;
 
-/// Two are cold below this part of the threshold of the fragment that they would be.
+/// Two fragments are cold if their combined load is below this fraction of the merged fragment's split threshold.
 const COLD: f64 = 0.25;
 
-/// For how long a fragment is hot before it is split, and two are cold before they are merged.
+/// Time for which a fragment must be hot before it is split.
 const HOT_FOR: Duration = Duration::from_secs(3);
 const COLD_FOR: Duration = Duration::from_secs(120);
 
-/// How long nothing is decided after a succession, until its heirs have shown their load; and after a decision, in case nothing comes of it.
+/// Quiet period after a repartition, until the load on the new fragments is known.
 const SETTLING: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(15);
 
-/// Fragments of a table beyond which none is split by load.
+/// Number of fragments at which load-based splitting of a table stops.
 pub(super) const MOST_FRAGMENTS: usize = 256;
 
-/// What is to be done, with positions.
+/// The action to take, with fragment positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Split(usize),
     Merge(usize, usize),
 }
 
-/// Why a hot fragment is not split.
+/// The reason why a hot fragment is not split.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Obstacle {
-    /// It is neither a hash nor a range.
+    /// The fragment is neither a hash nor a range fragment.
     Kind,
-    /// The table has [`MOST_FRAGMENTS`].
+    /// The table already has [`MAX_FRAGMENTS`] fragments.
     TooMany,
-    /// The heir with this key would be as hot.
+    /// One key dominates the load, so the new fragment with that key would be just as hot.
     OneKey(Key),
 }
 
-/// The load from which on a fragment is hot, if the table has this load and so many other fragments.
+/// Returns the load at which a fragment is hot, given its own load, the table's total load and the number of other
+/// fragments.
 fn threshold(own: f64, all: f64, others: usize, floor: f64) -> f64 {
     floor.max(SHARE * all).max(ABOVE_OTHERS * (all - own) / others.max(1) as f64)
 }
 
-/// The positions of the hot ones, the hottest first.
+/// Returns the positions of the hot fragments, hottest first.
 pub(super) fn hot(loads: &[f64], floor: f64) -> Vec<usize> {
     let all = loads.iter().sum();
     let mut hot: Vec<usize> =
@@ -75,7 +78,7 @@ pub(super) fn obstacle(table: &Table, at: usize, load: &Load) -> Option<Obstacle
     }
 }
 
-/// The lower and the upper heir of each fragment that was split by load, where neither has been split since.
+/// Returns the lower and upper halves of each fragment that was split by load, if neither has been split since.
 fn siblings(table: &Table) -> Vec<(usize, usize)> {
     use FragmentBounds::{Hash, Range};
     let find = |is: &dyn Fn(&FragmentBounds) -> bool| table.fragments.iter().position(|f| is(&f.bounds));
@@ -90,10 +93,10 @@ fn siblings(table: &Table) -> Vec<(usize, usize)> {
     table.splitting.by_load.iter().filter_map(heirs).collect()
 }
 
-/// What is remembered of one table. Times are since any beginning.
+/// The policy state for one table. Times are relative to an arbitrary origin.
 #[derive(Default)]
 pub(super) struct Policy {
-    /// Since when fragments have been hot, and pairs cold, without a break.
+    /// The time since which each fragment has been continuously hot.
     hot: BTreeMap<FragmentId, Duration>,
     cold: BTreeMap<(FragmentId, FragmentId), Duration>,
     generation: u64,
@@ -101,7 +104,7 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    /// Takes note of the loads of a table's fragments, by their positions.
+    /// Records the loads of a table's fragments, given by position, and returns the action to take, if any.
     pub(super) fn step(&mut self, now: Duration, table: &Table, loads: &[Load]) -> Option<Decision> {
         let rates: Vec<f64> = loads.iter().map(|load| load.per_second).collect();
         let (all, id) = (rates.iter().sum(), |at: usize| table.fragments[at].id);
@@ -132,7 +135,7 @@ impl Policy {
     }
 }
 
-/// Since when each of these has been so.
+/// Returns the time since which each item in `current` has been in its state. New items start at `now`.
 fn lasting<K: Ord>(
     known: &BTreeMap<K, Duration>,
     now_so: impl Iterator<Item = K>,

@@ -1,6 +1,6 @@
-//! This node's locks between nodes: the driver of [`atoll_protocol::locks::Cache`].
+//! This node's cluster-wide locks: the driver of [`atoll_protocol::locks::Cache`].
 //!
-//! Invariant: what is said to the keeper goes out in the order in which the cache was changed.
+//! Invariant: messages to the lock manager are sent in the order in which the cache was changed.
 
 use super::wire::{Resource, Said};
 use super::{Term, over};
@@ -15,15 +15,15 @@ use tokio::sync::mpsc::UnboundedSender;
 
 pub(super) struct Locks {
     cache: Mutex<Cache<Resource>>,
-    /// What the keeper is told: a few messages for each lock.
+    /// Messages to the lock manager: a few for each lock.
     out: UnboundedSender<Said>,
     granted: Notify,
 }
 
-/// A lock between nodes, as a transaction has it or wants it.
+/// A cluster-wide lock that a transaction holds or requests.
 pub(crate) type Lock = (Resource, Mode);
 
-/// A lock that a transaction has. Dropping it gives it back to the node.
+/// A cluster-wide lock held by a transaction. Dropping it returns the lock to the node's cache.
 pub(crate) struct Guard {
     term: Arc<Term>,
     resource: Resource,
@@ -35,7 +35,7 @@ impl Locks {
         Locks { cache: Mutex::default(), out, granted: Notify::new() }
     }
 
-    /// Tells the keeper something. When nobody listens, this node's part is over, and its locks with it.
+    /// Sends a message to the lock manager. A closed channel means that this node has left the term and lost its locks.
     fn say(&self, said: Said) {
         let _ = self.out.send(said);
     }
@@ -50,7 +50,7 @@ impl Locks {
         self.cache.lock().has(resource)
     }
 
-    /// Tells the keeper that this node goes.
+    /// Notifies the coordinator that this node is leaving.
     pub(super) fn leaves_all(&self) {
         self.say(Said::Leaves);
     }
@@ -66,10 +66,10 @@ impl Locks {
 }
 
 impl Term {
-    /// Takes a lock for a transaction. A `timeout` of zero waits for ever.
+    /// Acquires a cluster-wide lock for a transaction. A `timeout` of zero means no timeout.
     ///
     /// # Errors
-    /// `LockTimeout`; `CoordinatorChanged`: this node takes part no more.
+    /// `LockTimeout`, or `CoordinatorChanged` if this node has left the term.
     pub(crate) async fn lock(self: &Arc<Self>, resource: Resource, mode: Mode, timeout: Duration) -> Result<Guard> {
         if self.takes(resource, mode) {
             return Ok(Guard { term: self.clone(), resource, mode });
@@ -80,7 +80,7 @@ impl Term {
             loop {
                 let granted = self.locks.granted.notified();
                 tokio::pin!(granted);
-                // Registered before looking, so no grant is missed.
+                // Register for the notification before checking, so that no grant is missed.
                 granted.as_mut().enable();
                 if self.takes(resource, mode) {
                     return;
@@ -99,7 +99,7 @@ impl Term {
             () = taken => Ok(Guard { term: self.clone(), resource, mode }),
             () = self.ended() => Err(over()),
             () = late => Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
-                .detail("A transaction at another node of the cluster holds a lock that does not go with this one.")),
+                .detail("A transaction on another node holds a conflicting lock.")),
         }
     }
 
@@ -113,18 +113,18 @@ impl Term {
         false
     }
 
-    /// The greatest number that is known of a lock: to be asked for by who has it.
+    /// Returns the highest value attached to a lock. The caller must hold the lock.
     pub(crate) fn number(&self, resource: Resource) -> u64 {
         self.locks.cache.lock().number(resource)
     }
 
-    /// Has a number go along with a lock to the next node that gets it.
+    /// Attaches a value to a lock, which is passed to the next node that acquires it.
     pub(crate) fn note(&self, resource: Resource, number: u64) {
         self.locks.cache.lock().note(resource, number);
     }
 }
 
-/// A transaction that waits for a lock.
+/// Unregisters a waiting transaction on drop.
 struct Waiting<'a>(&'a Term, Resource, Mode);
 
 impl Drop for Waiting<'_> {
@@ -137,7 +137,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Guard {
-    /// What it is.
+    /// Returns the lock's resource and mode.
     pub(crate) fn lock(&self) -> Lock {
         (self.resource, self.mode)
     }

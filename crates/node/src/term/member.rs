@@ -1,6 +1,7 @@
-//! A node's end of the conversation with the one that leads the term: it enters, shows that it is there, and hears who else is, and of its locks.
+//! A member's end of the stream to the coordinator. It enters the term, sends heartbeats, and receives view changes and
+//! lock grants.
 //!
-//! Invariant: when the conversation is over, or has brought nothing for as long as the lease, this node's part is over.
+//! Invariant: this node's membership ends when the stream closes or the lease expires.
 
 use super::locks::Locks;
 use super::wire::{self, Heard, Opening, Said};
@@ -12,19 +13,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
-/// How often a node shows that it is there: several times in a lease.
+/// Interval between heartbeats, which is a fraction of the lease.
 const SIGN: Duration = Duration::from_millis(150);
 
 impl Term {
-    /// Takes part in a term that another node leads. Returns when all that take part know of this node.
+    /// Enters a term that another node coordinates. Returns when all members have acknowledged this node.
     ///
     /// # Errors
-    /// Why not, or not yet.
+    /// A transport error, or the coordinator's reason for not admitting this node.
     pub(crate) async fn enter(links: Arc<dyn Links>) -> Result<Arc<Term>> {
         let epoch = links.epoch();
         let opening = wire::encode(epoch, &Opening::Enter { writer: links.writer() })?;
         let Conversation { outgoing, mut incoming } = links.converse(links.lead(), opening).await?;
-        // Until it is admitted, whoever leads takes this conversation for the sign of life.
+        // Until admission, the coordinator treats the open stream as a heartbeat.
         let me = loop {
             let message = incoming.next().await.ok_or_else(over)??;
             if let Heard::Admitted(me) = wire::decode(epoch, &message)? {
@@ -33,10 +34,10 @@ impl Term {
         };
         let (out, said) = mpsc::unbounded_channel();
         let term = Arc::new(Term::new(links, me, Locks::new(out.clone())));
-        // What was half done before is not known here.
+        // This node has no record of earlier partially applied commits.
         term.doubt(None);
         term.clone().attend(outgoing, incoming, out, said);
-        // It may act as soon as its first sign is answered.
+        // The node gets its lease with the response to its first heartbeat.
         while term.check().is_err() {
             if term.is_over() {
                 return Err(over());
@@ -46,7 +47,7 @@ impl Term {
         Ok(term)
     }
 
-    /// The leading node's own part, with its end of a conversation with itself.
+    /// Creates the coordinator's own membership, using one end of a loopback stream.
     pub(crate) fn leading(links: Arc<dyn Links>, me: Incarnation, own: Conversation) -> Arc<Term> {
         let (out, said) = mpsc::unbounded_channel();
         let term = Arc::new(Term::new(links, me, Locks::new(out.clone())));
@@ -54,7 +55,7 @@ impl Term {
         term
     }
 
-    /// Begins the tasks of the conversation, which end it with this node's part.
+    /// Spawns the tasks that serve the stream. When one of them ends, so does this node's membership.
     fn attend(
         self: Arc<Self>,
         outgoing: Outgoing,
@@ -71,7 +72,7 @@ impl Term {
                 () = self.ended() => Ok(()),
             };
             if let Err(error) = ended {
-                tracing::info!(epoch, me = %self.me, %error, "this node takes part no more");
+                tracing::info!(epoch, me = %self.me, %error, "this node has left the term");
             }
             self.end();
         });
@@ -92,13 +93,16 @@ impl Term {
         Err(over())
     }
 
-    /// Takes note of who takes part. Of who does not any more, nothing is taken, and what it has left half done is waited for. That goes for those as well who
-    /// were gone before this node came: the runs of a term enter it in their order.
+    /// Installs a new view. Departed members are fenced at the local sites, and reads wait for their partially applied
+    /// commits.
+    ///
+    /// This also fences incarnations that left before this node entered, because incarnations enter a term in numeric
+    /// order.
     async fn learn(&self, view: Vec<Incarnation>) -> Result<()> {
         let last = {
             let mut known = self.view.lock();
             if known.iter().any(|who| !view.contains(who)) {
-                // Before the view is the new one, which nobody is asked by any more who is gone.
+                // Do this before installing the view, after which departed members are no longer consulted.
                 self.doubt(None);
             }
             let last = known.iter().chain(&view).map(|who| who.run).max();
@@ -108,7 +112,7 @@ impl Term {
         self.links.admit_only(&view, last).await
     }
 
-    /// Shows that this node is there, for as long as that is heard. Whoever leads needs not.
+    /// Sends heartbeats until the lease expires. The coordinator sends none.
     async fn show(&self, out: &UnboundedSender<Said>) -> Result<()> {
         if self.leads() {
             return std::future::pending().await;
@@ -117,17 +121,17 @@ impl Term {
         loop {
             let _ = out.send(Said::Alive(self.now()));
             tokio::time::sleep(SIGN).await;
-            // The first answers may take longer.
+            // Allow extra time for the first responses.
             if self.now() > first + 2_000_000 {
                 self.check()?;
             }
         }
     }
 
-    /// Says goodbye, when nothing of this node's is under way any more.
+    /// Leaves the term cleanly. Call it when this node has no work in progress.
     pub(crate) async fn leave(&self) {
         self.locks.leaves_all();
-        // Whoever leads ends the conversation when everybody knows.
+        // The coordinator closes the stream once all members have acknowledged the departure.
         let _ = tokio::time::timeout(Duration::from_secs(2), self.ended()).await;
     }
 }

@@ -1,21 +1,23 @@
-//! A term: the time in which the same nodes, or some of them, run transactions over the same sites.
+//! A term: the period during which one node is the cluster coordinator, and a set of nodes runs transactions on the
+//! same sites.
 //!
-//! Every node coordinates its own transactions. What one process by itself knows at once, the nodes of a term have to agree on; they do with as few
-//! words as possible:
+//! Every node coordinates its own transactions. State that a standalone server keeps in memory must be shared among the
+//! nodes of a term, with as few messages as possible:
 //!
-//! | what | how |
+//! | state | mechanism |
 //! |---|---|
-//! | who takes part | one node, which *leads* the term, keeps the view (`lead`, [`atoll_protocol::view`]) |
-//! | locks on tables, the right to change the catalog | each node keeps them until another one wants them (`locks`, [`atoll_protocol::locks`]) |
-//! | the catalog in force | whoever has changed it tells all, and gives its locks back when all have taken note |
-//! | reads over several participants | each node says whether its own commits were half done meanwhile (`coordinator/reads.rs`) |
-//! | clients were told of a commit that is yet to be applied somewhere | all nodes know before the client does ([`Term::last_doubt`]) |
-//! | positions of sequences, copies that are built, what was dropped | the leading node has them, and is asked |
+//! | membership | the coordinator maintains the view (`cluster_coordinator`, [`atoll_protocol::view`]) |
+//! | table locks and the catalog lock | each node caches them until another node requests them (`locks`, [`atoll_protocol::locks`]) |
+//! | the current catalog | the node that changed it notifies all others, and releases its locks once they acknowledge |
+//! | reads across participants | each node reports whether its own commits were partially applied meanwhile (`coordinator/reads.rs`) |
+//! | acknowledged but unapplied commits | all nodes are notified before the client ([`Term::unapplied_version`]) |
+//! | sequence positions, backfills, dropped fragments | managed by the coordinator, to which other nodes send requests |
 //!
-//! A node that is lost is fenced, at the sites and among the replicated values; what it has left half done is finished by the leading one. When that is lost itself,
-//! another term begins, like a restart.
+//! A failed node is fenced at the sites and in the replicated metadata, and the coordinator recovers its unfinished
+//! transactions. If the coordinator fails, a new term starts, much like a restart.
 //!
-//! Invariant: a node acts only while its lease lasts ([`Term::check`]), and nobody is given what it held before that is over.
+//! Invariant: a node acts only while its lease is valid ([`Term::check`]), and its locks are not reassigned before the
+//! lease has expired.
 
 mod locks;
 mod member;
@@ -45,94 +47,97 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long an answer may take that needs no more than looking.
+/// Timeout for a request that only reads in-memory state.
 const SOON: Duration = Duration::from_secs(1);
 
-/// After how long a node knows in any case that the one that leads is gone.
+/// Time within which a node is certain to detect the failure of the coordinator.
 const LEASE: Duration = Duration::from_secs(2);
 
-/// Before a node that did not answer is asked again.
+/// Delay before retrying a request to an unresponsive node.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How the nodes of a term reach each other, and keep those out that are lost. Implemented by whoever wires nodes.
+/// Communication between the nodes of a term, and fencing of failed nodes. Implemented by the code that wires up a
+/// node.
 #[dyn_async]
 pub trait Links: Send + Sync {
-    /// This node.
+    /// Returns this node's ID.
     fn me(&self) -> NodeId;
 
-    /// The node that leads the term.
+    /// Returns the coordinator of the term.
     fn lead(&self) -> NodeId;
 
-    /// Which term it is. A later one has a greater number.
+    /// Returns the term's number, which increases from term to term.
     fn epoch(&self) -> u64;
 
-    /// Asks the same of another node as [`crate::Node`] answers.
+    /// Sends a request to the [`crate::Node`] on another node and returns its response.
     ///
     /// # Errors
-    /// Its own, and those of the way.
+    /// The remote error, or a transport error.
     async fn ask(&self, node: NodeId, question: Bytes, within: Duration) -> Result<Bytes>;
 
-    /// Begins a conversation with another node, which its [`crate::Node`] holds.
+    /// Opens a stream to the [`crate::Node`] on another node.
     ///
     /// # Errors
-    /// Those of the way.
+    /// A transport error.
     async fn converse(&self, node: NodeId, opening: Bytes) -> Result<Conversation>;
 
-    /// For how long from now on no other node can lead, if this one does.
+    /// Returns the time for which no other node can become the coordinator, if this node is the coordinator.
     fn tenure(&self) -> Duration;
 
-    /// For how long from now on nodes may still act in earlier terms, if this one leads.
+    /// Returns the time for which nodes may still act in earlier terms, if this node is the coordinator.
     fn grace(&self) -> Duration;
 
-    /// Resolves when a later term has begun, and no node acts in this one any more.
+    /// Resolves when a later term has started and no node acts in this one any more.
     async fn outlived(&self);
 
-    /// Waits until this node has all that was committed among the replicated values before.
+    /// Waits until this node has applied all earlier commits to the replicated metadata.
     ///
     /// # Errors
-    /// `SiteUnavailable`.
+    /// `SiteUnavailable` if it cannot catch up.
     async fn caught_up(&self) -> Result<()>;
 
-    /// Under what number this node commits there.
+    /// Returns the writer ID under which this node commits to the replicated metadata.
     fn writer(&self) -> u64;
 
-    /// A timestamp that is unique in the cluster, and greater than all that were drawn anywhere before this was called.
+    /// Returns a timestamp that is unique in the cluster and greater than every timestamp generated before this call.
     ///
     /// # Errors
-    /// `SiteUnavailable`: there are none to be had now.
+    /// `SiteUnavailable` if no timestamp is available now.
     async fn timestamp(&self) -> Result<Timestamp>;
 
-    /// Has nothing that is committed there under a number take effect any more.
+    /// Makes the replicated metadata reject further commits from `writer`.
     ///
     /// # Errors
-    /// `SiteUnavailable`: try again.
+    /// `SiteUnavailable`, after which the call can be retried.
     async fn fence(&self, writer: u64) -> Result<()>;
 
-    /// Has this node's sites take nothing more from runs up to this number, but from these.
+    /// Makes this node's sites reject all incarnations numbered up to `up_to`, except those in `runs`.
     ///
     /// # Errors
-    /// `CoordinatorChanged`: the term is over.
+    /// `CoordinatorChanged` if the term has ended.
     async fn admit_only(&self, runs: &[Incarnation], up_to: u32) -> Result<()>;
 
-    /// Has the node that waits at this address (`host:port`) become a member of the cluster, and returns when it has a site.
+    /// Adds the spare node at `address` (`host:port`) to the cluster, and waits until it has a site.
     ///
     /// # Errors
-    /// `DuplicateObject`: there is one of its number; `NotInPrerequisiteState`: it does not wait; `SiteUnavailable`: it is not reached, or takes long.
+    /// - `DuplicateObject` if a node with its ID already exists.
+    /// - `NotInPrerequisiteState` if the node is not waiting to join.
+    /// - `SiteUnavailable` if it is unreachable or takes too long.
     async fn add(&self, address: &str) -> Result<()>;
 
-    /// Takes a node that has left out of the cluster for good.
+    /// Permanently removes a drained node from the cluster.
     ///
     /// # Errors
-    /// `ObjectInUse`: it is the last one; `SiteUnavailable`: try again.
+    /// `ObjectInUse` if it is the last node, or `SiteUnavailable`, after which the call can be retried.
     async fn remove(&self, node: NodeId) -> Result<()>;
 }
 
-/// A node's part in a term.
+/// A node's membership in a term.
 pub(crate) struct Term {
     links: Arc<dyn Links>,
     me: Incarnation,
     began: Instant,
-    /// Until when this node may act, in microseconds since it began.
+    /// Expiry of this node's lease, in microseconds since `began`.
     until: AtomicU64,
     view: Mutex<Vec<Incarnation>>,
     locks: Locks,
@@ -140,16 +145,16 @@ pub(crate) struct Term {
     over: watch::Sender<bool>,
 }
 
-/// At which participants reads may miss what clients were told to be committed, until all nodes were asked.
+/// Tracks the participants at which a read may miss acknowledged commits unless it consults all nodes first.
 #[derive(Default)]
 struct Clearance {
-    /// Counts reasons to doubt.
+    /// Version counter, incremented by each event that may leave commits unapplied.
     doubts: u64,
-    /// The last one that concerns all participants, and when it was found: somebody is gone.
+    /// Version of the last node failure, which affects all participants.
     all: u64,
     all_at: Option<Instant>,
     some: HashMap<ParticipantId, u64>,
-    /// The last one before all nodes have said that a participant is clear.
+    /// For each participant, the last version that all nodes have confirmed as applied.
     cleared: HashMap<ParticipantId, u64>,
 }
 
@@ -174,7 +179,7 @@ impl Term {
         }
     }
 
-    /// This run of this node.
+    /// Returns this node's current incarnation.
     pub(crate) fn me(&self) -> Incarnation {
         self.me
     }
@@ -187,7 +192,7 @@ impl Term {
         &*self.links
     }
 
-    /// Ends this node's part.
+    /// Ends this node's membership in the term.
     pub(crate) fn end(&self) {
         self.over.send_replace(true);
     }
@@ -196,9 +201,9 @@ impl Term {
         *self.over.borrow()
     }
 
-    /// Resolves when this node takes part no more.
+    /// Resolves when this node is no longer a member of the term.
     pub(crate) async fn ended(&self) {
-        // The sender is here, so it does not fail.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.over.subscribe().wait_for(|over| *over).await;
     }
 
@@ -206,16 +211,17 @@ impl Term {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// This node may act for so long since a moment.
+    /// Extends this node's lease to `lease` after the time `since`.
     fn extend(&self, since: u64, lease: Duration) {
         let lease = u64::try_from(lease.as_micros()).unwrap_or(u64::MAX);
         self.until.fetch_max(since.saturating_add(lease), Ordering::Relaxed);
     }
 
-    /// Makes sure that this node still takes part, so that what it has just read is what others had not changed without it.
+    /// Checks that this node's lease is still valid. Call it after a read: if the lease has expired, the result may be
+    /// stale.
     ///
     /// # Errors
-    /// `CoordinatorChanged`.
+    /// `CoordinatorChanged` if the lease has expired or the term has ended.
     pub(crate) fn check(&self) -> Result<()> {
         if self.is_over() {
             return Err(over());
@@ -230,22 +236,22 @@ impl Term {
         if now < self.until.load(Ordering::Relaxed) { Ok(()) } else { Err(over()) }
     }
 
-    /// What this node has of a lock between nodes, used or not.
+    /// Returns the mode in which this node holds a cluster-wide lock, whether in use or only cached.
     pub(crate) fn has(&self, resource: Resource) -> Option<Mode> {
         self.locks.has(resource)
     }
 
-    /// Until when this node has taken part in any case, if another one leads.
+    /// Returns the expiry of this node's lease, or `None` if it is the coordinator.
     pub(crate) fn has_followed_until(&self) -> Option<Instant> {
         (!self.leads()).then(|| self.began + Duration::from_micros(self.until.load(Ordering::Relaxed)))
     }
 
-    /// The other nodes that take part now.
+    /// Returns the other current members of the term.
     pub(crate) fn others(&self) -> Vec<Incarnation> {
         self.view.lock().iter().copied().filter(|who| *who != self.me).collect()
     }
 
-    /// Whether somebody has gone since, whose commits nobody can be asked about.
+    /// Returns true if a node has left since `moment`, so that its commits can no longer be checked.
     pub(crate) fn has_lost_since(&self, moment: Instant) -> bool {
         self.clearance.lock().all_at.is_some_and(|last| last >= moment)
     }
@@ -254,15 +260,15 @@ impl Term {
         self.view.lock().contains(&who)
     }
 
-    /// Asks a node.
+    /// Sends a request to a node and returns its response.
     ///
     /// # Errors
-    /// Its own, and those of the way.
+    /// The remote error, or a transport error.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: &Question) -> Result<T> {
         self.ask_within(node, question, SOON).await
     }
 
-    /// As [`Term::ask`], with another bound on how long it takes.
+    /// Like [`Term::call`], with the given timeout.
     pub(crate) async fn ask_within<T: DeserializeOwned>(
         &self,
         node: NodeId,
@@ -274,14 +280,14 @@ impl Term {
         wire::decode(epoch, &answer)
     }
 
-    /// Asks the node that leads.
+    /// Sends a request to the coordinator and returns its response.
     ///
     /// # Errors
-    /// The same; `CoordinatorChanged`: it is gone, and the term with it.
+    /// As for [`Term::call`], or `CoordinatorChanged` if the coordinator has failed and the term has ended.
     pub(crate) async fn ask_lead<T: DeserializeOwned>(&self, question: &Question) -> Result<T> {
         match self.ask_within(self.links.lead(), question, Duration::from_secs(30)).await {
             Err(error) if matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::CannotConnectNow) => {
-                // It may have said so of something else.
+                // The error may be about a site rather than the coordinator, so wait to see whether the term ends.
                 let ended = tokio::time::timeout(LEASE, self.ended()).await;
                 Err(if ended.is_ok() { over() } else { error })
             }
@@ -289,13 +295,15 @@ impl Term {
         }
     }
 
-    /// Tells all others something, and returns when each of them has taken note, or takes part no more.
+    /// Sends a request to all other members, and waits until each has acknowledged it or left the term.
     pub(crate) async fn tell_all(&self, question: &Question) {
         let tell = async |who: Incarnation| {
             while self.includes(who) && !self.is_over() {
                 match self.ask::<()>(who.node, question).await {
                     Ok(()) => return,
-                    Err(error) => tracing::debug!(node = %who.node, %error, "a node has not taken note yet"),
+                    Err(error) => {
+                        tracing::debug!(node = %who.node, %error, "a node has not acknowledged a broadcast yet")
+                    }
                 }
                 tokio::time::sleep(PAUSE).await;
             }
@@ -303,7 +311,7 @@ impl Term {
         join_all(self.others().into_iter().map(tell)).await;
     }
 
-    /// Has reads at these participants, or at all, ask every node first.
+    /// Makes reads at the given participants, or at all if `None`, consult every node first.
     pub(crate) fn doubt(&self, participants: Option<&[ParticipantId]>) {
         let mut clearance = self.clearance.lock();
         clearance.doubts += 1;
@@ -314,20 +322,20 @@ impl Term {
         }
     }
 
-    /// The last reason to doubt that reads at a participant show all that clients were told to be committed by other nodes, to be told to
-    /// [`Term::cleared`]; 0: there is none.
+    /// Returns the version of the last event that may have left other nodes' acknowledged commits unapplied at
+    /// `participant`, or 0 if none is outstanding. Pass it to [`Term::mark_applied`].
     pub(crate) fn last_doubt(&self, participant: ParticipantId) -> u64 {
         self.clearance.lock().doubt(participant).unwrap_or(0)
     }
 
-    /// All nodes have said that a participant is clear, after this reason was known.
+    /// Records that all nodes have confirmed that `participant` has no unapplied commits, as of `version`.
     pub(crate) fn cleared(&self, participant: ParticipantId, doubt: u64) {
         let mut clearance = self.clearance.lock();
         let cleared = clearance.cleared.entry(participant).or_default();
         *cleared = doubt.max(*cleared);
     }
 
-    /// Tells all others what was purged.
+    /// Notifies all other members of purged replicas.
     pub(crate) async fn tell_purged(&self, done: &[Purge]) {
         self.tell_all(&Question::Purged(done.to_vec())).await;
     }
@@ -339,8 +347,8 @@ impl fmt::Debug for Term {
     }
 }
 
-/// A node that does not take part any more changes nothing, and shows nothing.
+/// Returns the error for a node that is no longer a member of its term, and may neither read nor write.
 pub(crate) fn over() -> Error {
-    Error::new(ErrorKind::CoordinatorChanged, "this node has lost touch with the one that leads the cluster")
-        .hint("Run the transaction again.")
+    Error::new(ErrorKind::CoordinatorChanged, "this node has lost contact with the cluster coordinator")
+        .hint("Retry the transaction.")
 }

@@ -1,4 +1,4 @@
-//! What other nodes say of a read over several participants: whether commits of theirs were half done meanwhile.
+//! The protocol by which a read across participants checks other nodes for partially applied commits.
 
 use super::wire::{self, Opening, Turn};
 use super::{Term, over};
@@ -6,7 +6,7 @@ use atoll_model::{ParticipantId, Result};
 use atoll_ports::transport::{Conversation, Incoming, Outgoing};
 use atoll_protocol::Incarnation;
 
-/// Another node's part in a read. Dropping it lets that node's commits go on.
+/// A read's registration on another node. Dropping it lets that node's commits proceed.
 pub(crate) struct Elsewhere {
     pub(crate) who: Incarnation,
     epoch: u64,
@@ -14,10 +14,10 @@ pub(crate) struct Elsewhere {
 }
 
 impl Term {
-    /// Has another node look after a read.
+    /// Registers a read on another node.
     ///
     /// # Errors
-    /// Those of the way.
+    /// A transport error.
     pub(crate) async fn read_at(&self, who: Incarnation, participants: &[ParticipantId]) -> Result<Elsewhere> {
         let epoch = self.links.epoch();
         let opening = wire::encode(epoch, &Opening::Read(participants.to_vec()))?;
@@ -26,24 +26,24 @@ impl Term {
 }
 
 impl Elsewhere {
-    /// What the node says next. Whoever gives up waiting loses nothing.
+    /// Returns the node's next instruction. Cancellation is safe.
     ///
     /// # Errors
-    /// It is lost.
+    /// Fails if the stream to the node is lost.
     pub(crate) async fn turn(&mut self) -> Result<Turn> {
         wire::decode(self.epoch, &self.conversation.incoming.next().await.ok_or_else(over)??)
     }
 
-    /// Tells it that the snapshots are taken.
+    /// Reports that the snapshots were taken.
     ///
     /// # Errors
-    /// It is lost.
+    /// Fails if the stream to the node is lost.
     pub(crate) async fn opened(&self) -> Result<()> {
         self.conversation.outgoing.send(wire::encode(self.epoch, &())?).await
     }
 }
 
-/// The other end: a read of another node's.
+/// The serving end of a read registered by another node.
 pub(crate) struct Asker {
     epoch: u64,
     outgoing: Outgoing,
@@ -55,18 +55,18 @@ impl Asker {
         Asker { epoch, outgoing, incoming }
     }
 
-    /// Says what the reader may do.
+    /// Sends an instruction to the reader.
     ///
     /// # Errors
-    /// It is gone.
+    /// Fails if the reader has disconnected.
     pub(crate) async fn tell(&self, turn: &Turn) -> Result<()> {
         self.outgoing.send(wire::encode(self.epoch, turn)?).await
     }
 
-    /// Waits until its snapshots are taken.
+    /// Waits until the reader has taken its snapshots.
     ///
     /// # Errors
-    /// It is gone.
+    /// Fails if the reader has disconnected.
     pub(crate) async fn has_opened(&mut self) -> Result<()> {
         wire::decode(self.epoch, &self.incoming.next().await.ok_or_else(over)??)
     }

@@ -1,12 +1,14 @@
-//! What nodes of a term say to each other.
+//! Messages between the nodes of a term.
 //!
-//! Everything begins with a version and the epoch of the term; the rest is written by `postcard`, so what an enum's variants are is the format.
+//! Every message starts with a version and the term's epoch. The rest is encoded with `postcard`, so the order of enum
+//! variants is part of the format.
 //!
-//! Nodes of two versions work together while a cluster is upgraded one node at a time. So nothing that is here changes any more: what is new is another variant
-//! behind the others, and [`Question::since`] says which version brought it. A message begins with the oldest version that understands it, so a node is only refused
-//! what it does not know, and whoever has asked does without.
+//! Two releases must interoperate during a rolling upgrade, so existing messages never change. New variants are
+//! appended, and [`NodeRequest::since`] gives the version that introduced each. A message carries the oldest version
+//! that understands it, so an older node rejects only the requests that it does not support, and the sender proceeds
+//! without them.
 //!
-//! Invariant: what was said in one term is not heard in another.
+//! Invariant: a message sent in one term is never accepted in another.
 
 use crate::persist::Purge;
 use atoll_model::{Error, ErrorKind, FragmentId, NodeId, ParticipantId, RelationId, Result, SiteId};
@@ -19,128 +21,134 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The newest version of this format, and the first one.
+/// The newest version of this format.
 const VERSION: u8 = 7;
 const FIRST: u8 = 1;
 
-/// What a lock between nodes is about.
+/// The object of a cluster-wide lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub(crate) enum Resource {
-    /// The right to change the catalog. Its number is the next free id of an object.
+    /// The catalog. The lock's attached value is the next free object ID.
     Catalog,
-    /// Which copies serve: exclusive while that changes.
+    /// The set of serving replicas, locked exclusively while it changes.
     Serving,
     /// A table: shared while a node's transactions write to it, exclusive while one changes its definition.
     Table(RelationId),
 }
 
-/// How a conversation begins.
+/// The first message of a stream.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Opening {
-    /// A node wants to take part in the term, and commits what all agree on under this number. It says [`Said`], and hears [`Heard`].
+    /// Requests admission to the term, with the node's writer ID for the replicated metadata. The node then sends
+    /// [`MemberMessage`]s and receives [`LeaderMessage`]s.
     Enter { writer: u64 },
-    /// A read over these participants. It hears [`Turn`], and answers each [`Turn::Open`] with `()` when its snapshots are taken.
+    /// Registers a read on these participants. The reader receives [`ReadInstruction`]s, and responds to each
+    /// [`ReadInstruction::Open`] with `()` once it has taken its snapshots.
     Read(Vec<ParticipantId>),
 }
 
-/// What a node says to the one that keeps the view.
+/// A message from a member to the coordinator.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Said {
-    /// It wants a lock.
+    /// Requests a lock.
     Wants(Resource, Mode),
-    /// It has this left of a lock.
+    /// Releases or downgrades a lock, with the mode that remains and the attached value.
     Keeps(Resource, Option<Mode>, u64),
-    /// It is there. The number comes back in [`Heard::Lease`].
+    /// A heartbeat. Its timestamp is echoed in [`LeaderMessage::Lease`].
     Alive(u64),
-    /// It has taken note of this version of the view.
+    /// Acknowledges this version of the view.
     Knows(u64),
-    /// It has ended all that it had under way.
+    /// The member has finished all its work and is leaving.
     Leaves,
 }
 
-/// What it hears.
+/// A message from the coordinator to a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Heard {
-    /// It takes part, as this run.
+    /// The member is admitted with this incarnation.
     Admitted(Incarnation),
-    /// Who takes part, with the version of this list.
+    /// The version and the members of the view.
     View(u64, Vec<Incarnation>),
-    /// About a lock.
+    /// A lock grant or recall.
     Lock(Told<Resource>),
-    /// It may act for so long since it has said [`Said::Alive`] with this number.
+    /// Grants a lease of this duration, starting at the timestamp of a [`MemberMessage::Heartbeat`].
     Lease(u64, Duration),
 }
 
-/// What a read over several participants is told by each node.
+/// An instruction from a node to a read across participants.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Turn {
     /// Take the snapshots.
     Open,
-    /// No commit of this node's was half done meanwhile.
+    /// Use the snapshots. No commit of this node was partially applied in the meantime.
     Use,
-    /// There are none to be had.
+    /// Consistent snapshots cannot be taken.
     Fail(Error),
 }
 
-/// What a node asks another one; behind each, what the answer is.
+/// A request to another node. Each variant documents its response.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// `()`: this catalog is committed, and these copies were dropped with that. Answered when it is in force.
+    /// Announces a committed catalog and the replicas that it dropped. Response: `()`, once the catalog is current.
     Catalog { stored: Vec<u8>, dropped: Vec<Purge> },
-    /// `()`: nothing is left of these copies.
+    /// Announces that these replicas were purged. Response: `()`.
     Purged(Vec<Purge>),
-    /// `()`: clients were told of commits that have yet to be applied there.
+    /// Announces acknowledged commits that these participants have not applied yet. Response: `()`.
     Overdue(Vec<ParticipantId>),
-    /// `bool`: whether no commit of this node's over the new participant and one of the others was half done of late.
+    /// Checks that none of the node's commits spanning `new` and one of `others` was partially applied within
+    /// `max_age`. Response: `bool`.
     Fits { others: Vec<ParticipantId>, new: ParticipantId, of_late: Duration },
-    /// `CatalogVersion`: the oldest that a transaction still uses.
+    /// Requests the oldest catalog version that a transaction still uses. Response: `CatalogVersion`.
     InUse,
-    /// `()`: a site is down, and its copies are to be set aside.
+    /// Reports that a site is down, so that its replicas are marked stale. Response: `()`.
     SetAside(SiteId),
-    /// `Option<Error>`: why a copy is not built any further.
+    /// Requests the error that stopped a replica's backfill. Response: `Option<Error>`.
     HeldUp(FragmentId, SiteId),
-    /// `Vec<MoveInfo>`
+    /// Lists the moves. Response: `Vec<MoveInfo>`.
     Moves,
-    /// `()`: a [`RebalanceOrder`](atoll_ports::cluster::RebalanceOrder).
+    /// Runs a [`RebalanceOrder`](atoll_ports::cluster::RebalanceOrder). Response: `()`.
     Rebalance { leaving: Option<NodeId>, remove: bool, wait: bool },
-    /// `Vec<TransactionInfo>`: this node's.
+    /// Lists the node's open transactions. Response: `Vec<TransactionInfo>`.
     Transactions,
-    /// `Vec<EndedTransaction>`: this node's.
+    /// Lists the node's recently finished transactions. Response: `Vec<EndedTransaction>`.
     Ended,
-    /// `Vec<Waits>`: for whom this node's transactions wait.
+    /// Lists the lock waits of the node's transactions. Response: `Vec<TxnWaits>`.
     Waits,
-    /// `u64`: branches that were ended.
+    /// Manually resolves a transaction. Response: `u64`, the number of branches resolved.
     Resolve(String, bool),
-    /// `i64`: the first of so many next values of a sequence.
+    /// Allocates this many values of a sequence. Response: `i64`, the first value.
     Next(RelationId, u32),
-    /// `()`: a sequence's position.
+    /// Sets a sequence's position. Response: `()`.
     Set(RelationId, i64, bool),
-    /// `(i64, bool)`: a sequence's position.
+    /// Requests a sequence's position. Response: `(i64, bool)`.
     Position(RelationId),
-    /// `bool`: whether no commit of this node's over any two of these participants was half done of late.
+    /// Checks that none of the node's commits spanning two of `participants` was partially applied within `max_age`.
+    /// Response: `bool`.
     FitTogether { participants: Vec<ParticipantId>, of_late: Duration },
-    /// `Vec<Shares>`: what this node's transactions have of locks between nodes, and wait for.
+    /// Lists the cluster-wide locks that the node's transactions hold and wait for. Response: `Vec<TxnClusterLocks>`.
     Shares,
-    /// `Vec<(String, Timestamp)>`: when the transactions of [`Question::Ended`] have committed, by their names.
+    /// Lists the commit timestamps of the transactions in [`NodeRequest::EndedTransactions`], by name. Response:
+    /// `Vec<(String, Timestamp)>`.
     Stamps,
-    /// `bool`: whether a session of this run has got an advisory lock.
+    /// Tries to acquire an advisory lock for a session of this incarnation. Response: `bool`.
     TakeAdvisory(Incarnation, AdvisoryLock),
-    /// `()`: advisory locks of this run are given back.
+    /// Releases advisory locks of this incarnation. Response: `()`.
     GiveAdvisory(Incarnation, Vec<AdvisoryLock>),
-    /// `Vec<GroupInfo>`: the replica groups that this node drives.
+    /// Lists the replica groups that the node drives. Response: `Vec<GroupInfo>`.
     Groups,
-    /// `GroupElection`: of a group's leader, by a policy.
+    /// Elects a group's leader, optionally with a policy. Response: `GroupElection`.
     Elect(String, Option<String>),
-    /// `Vec<Reading>`: what this node's transactions have asked of fragments: those of some tables, with samples of keys, or all.
+    /// Requests the node's fragment loads: with key samples for the given tables, or without for all tables. Response:
+    /// `Vec<LoadReading>`.
     Loads(Option<Vec<RelationId>>),
-    /// `()`: that is counted anew.
+    /// Resets the load counters. Response: `()`.
     ResetLoads,
-    /// `Vec<String>`: what a repair has done.
+    /// Runs a repair. Response: `Vec<String>`, which describes the results.
     Repair(Repair),
 }
 
 impl Question {
-    /// The version that has brought it.
+    /// Returns the format version that introduced this request.
     fn since(&self) -> u8 {
         match self {
             Question::FitTogether { .. } | Question::Shares => 2,
@@ -154,27 +162,29 @@ impl Question {
     }
 }
 
-/// A question, in a term.
+/// Encodes a request for a term.
 pub(crate) fn question(epoch: u64, question: &Question) -> Result<Bytes> {
     write(question.since(), epoch, question)
 }
 
-/// Any other message of a term.
+/// Encodes any other message for a term.
 pub(crate) fn encode(epoch: u64, message: &impl Serialize) -> Result<Bytes> {
     write(FIRST, epoch, message)
 }
 
 fn write(version: u8, epoch: u64, message: &impl Serialize) -> Result<Bytes> {
     let bytes = postcard::to_extend(&(epoch, message), vec![version]);
-    Ok(bytes.map_err(|error| Error::internal(format!("a message that cannot be written: {error}")))?.into())
+    Ok(bytes.map_err(|error| Error::internal(format!("could not encode message: {error}")))?.into())
 }
 
-/// What was said in a term.
+/// Decodes a message of the term `epoch`.
 ///
 /// # Errors
-/// `CoordinatorChanged`: in another one; `NotSupported`: only later versions understand it; `ProtocolViolation`: damage.
+/// - `CoordinatorChanged` if the message belongs to another term.
+/// - `NotSupported` if it requires a later version.
+/// - `ProtocolViolation` if it is malformed.
 pub(crate) fn decode<T: DeserializeOwned>(epoch: u64, message: &[u8]) -> Result<T> {
-    let malformed = |error| Error::new(ErrorKind::ProtocolViolation, format!("a malformed message: {error}"));
+    let malformed = |error| Error::new(ErrorKind::ProtocolViolation, format!("malformed message: {error}"));
     match message.split_first() {
         Some((FIRST..=VERSION, rest)) => {
             let (theirs, rest) = postcard::take_from_bytes::<u64>(rest).map_err(malformed)?;
@@ -184,7 +194,7 @@ pub(crate) fn decode<T: DeserializeOwned>(epoch: u64, message: &[u8]) -> Result<
             postcard::from_bytes(rest).map_err(malformed)
         }
         _ => {
-            Err(Error::unsupported("a message of a later version between nodes that run transactions is not supported")
+            Err(Error::unsupported("message from a node of a later version is not supported")
                 .hint("Upgrade this node."))
         }
     }
@@ -206,7 +216,8 @@ mod tests {
         Ok(())
     }
 
-    /// A sample of each message, in the form that its version has given it. Lines are added here, never changed: nodes that are not upgraded yet read them.
+    /// Checks a sample of each message against its released encoding. Add lines but never change them, because nodes
+    /// that are not upgraded yet must decode them.
     #[test]
     fn what_was_once_said_is_said_in_the_same_way() -> Result<()> {
         let (site, table, who) = (SiteId(3), RelationId(300), Incarnation { node: NodeId(2), run: 5 });

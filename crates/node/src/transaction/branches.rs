@@ -111,7 +111,8 @@ pub(crate) struct Branches<'a> {
 }
 
 impl Branches<'_> {
-    /// The branch that serves a site, which shows everything that clients were told to be committed.
+    /// Returns the branch for a site, opening it if necessary. The branch sees all commits that were acknowledged to
+    /// clients.
     pub(crate) async fn branch_at(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
         let participant = self.node.sites.participant(site)?;
         if let Some(branch) = self.open_branch(participant)? {
@@ -119,14 +120,14 @@ impl Branches<'_> {
         }
         let coordinator = &self.node.coordinator;
         if !coordinator.is_alone() {
-            // First, so that who is lost meanwhile is known to be.
+            // Record the start time first, so that a node failure in the meantime is detected.
             self.snapshot_state.view.lock().begin(|| coordinator.moment());
             self.noting_loss(site, coordinator.clear(participant).await)?;
         }
         self.branch_as_it_is(site).await
     }
 
-    /// The branch that serves a site, whatever is yet to be applied there.
+    /// Returns the branch for a site without waiting for unapplied commits.
     pub(super) async fn branch_as_it_is(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
         let opened = self.open_branch_at(site).await;
         self.noting_loss(site, opened)
@@ -148,7 +149,7 @@ impl Branches<'_> {
         if state.finished {
             return Err(ended());
         }
-        // Another task may have been faster; then this one is dropped, which rolls it back.
+        // Another task may have opened a branch first. In that case this one is dropped, which rolls it back.
         if let Some((_, first)) = state.branches.iter().find(|(p, _)| *p == participant) {
             return Ok(first.clone());
         }
@@ -162,7 +163,8 @@ impl Branches<'_> {
         Ok(branch)
     }
 
-    /// Has a place among the transactions that use databases from now on. `hurries`: others may wait for this one, whatever it has.
+    /// Acquires an admission permit unless the transaction already has one. `may_block_others` forces the short wait
+    /// even if it holds no locks or branches.
     pub(super) async fn admit(&self, patience: Duration, hurries: bool) -> Result<()> {
         let mut admitted = self.branch_set.admitted.lock().await;
         if admitted.is_none() {
@@ -172,7 +174,7 @@ impl Branches<'_> {
         Ok(())
     }
 
-    /// The same, before a lock on a table that lies at a database is taken.
+    /// Acquires an admission permit before locking a table that is stored in an external database.
     pub(super) async fn admit_for(&self, table: RelationId) -> Result<()> {
         if !self.node.admission.is_needed() {
             return Ok(());
@@ -186,7 +188,8 @@ impl Branches<'_> {
         }
     }
 
-    /// Whether the transaction is one statement that reads at one participant, and waits for nothing while it does.
+    /// Returns true if the transaction is a single statement that reads from one participant and waits for nothing
+    /// else.
     fn reads_there_alone(&self) -> bool {
         let nothing_before = || self.branch_set.is_empty() && self.snapshot_state.view.lock().is_of_one();
         self.branch_set.reads_once.load(Ordering::Relaxed)
@@ -202,7 +205,7 @@ impl Branches<'_> {
         Ok(state.branches.iter().find(|(p, _)| *p == participant).map(|(_, b)| b.clone()))
     }
 
-    /// Waits until a participant shows everything that clients were told to be committed there.
+    /// Waits until all commits that were acknowledged to clients are visible at `participant`.
     pub(super) async fn clear(&self, participant: ParticipantId) -> Result<()> {
         let cleared = self.node.coordinator.clear(participant).await;
         match self.site_of(participant) {
@@ -211,7 +214,7 @@ impl Branches<'_> {
         }
     }
 
-    /// Forgets a branch that has only taken a snapshot.
+    /// Discards a branch that has only taken a snapshot.
     pub(super) fn give_up_branch(&self, participant: ParticipantId) {
         let mut state = self.branch_set.state.lock();
         let State { branches, savepoints, .. } = &mut *state;
@@ -226,7 +229,8 @@ impl Branches<'_> {
         site.map(|site| site.id()).ok_or_else(|| Error::internal(format!("participant {participant} has no site")))
     }
 
-    /// Whether it reads at followers of groups. Only a transaction that reads, in one snapshot, can.
+    /// Returns true if the transaction reads from group followers. Only a read-only transaction with a single snapshot
+    /// can.
     fn reads_at_followers(&self) -> bool {
         let BranchOptions { isolation, read_only, read_consistency, .. } = *self.options;
         let only_reads = || match isolation {
@@ -239,7 +243,7 @@ impl Branches<'_> {
             && !self.branch_set.has_left_followers.load(Ordering::Relaxed)
     }
 
-    /// How a branch behaves at a site.
+    /// Returns the options for a branch on `site`.
     pub(super) fn options_at(&self, site: &dyn Site) -> BranchOptions {
         match self.options.read_consistency {
             ReadConsistency::Follower if !self.reads_at_followers() || site.engine() != SiteEngine::Quorum => {
@@ -249,7 +253,7 @@ impl Branches<'_> {
         }
     }
 
-    /// Reads at leaders from now on, and gives up branches at followers.
+    /// Switches to reading from leaders, and closes the branches on followers.
     pub(super) fn leave_followers(&self) {
         if !self.reads_at_followers() {
             return;
@@ -264,12 +268,13 @@ impl Branches<'_> {
         }
     }
 
-    /// An outcome of a site. If the site is down, and its copies can be set aside, that begins, and the transaction can be run again.
+    /// Passes on a result from a site. If the site is down and its replicas can be marked stale, starts that and
+    /// returns a retryable error.
     pub(super) fn noting_loss<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
         let Err(error) = outcome else { return outcome };
         let definitions = self.catalog.definitions();
         if error.kind() == ErrorKind::SerializationFailure && definitions.is_group(site) {
-            // Its leader may be lost: the next one can do it.
+            // The group may have lost its leader, in which case a retry on the next one can succeed.
             self.branch_set.state.lock().lost = Some(site);
         }
         if error.kind() != ErrorKind::SiteUnavailable || !definitions.can_set_behind(site, false) {
@@ -280,10 +285,10 @@ impl Branches<'_> {
         let name = definitions.sites.get(&site).map_or("?", |s| s.name.as_str());
         Err(Error::new(
             ErrorKind::SerializationFailure,
-            format!("site \"{name}\" is down, its copies are being set aside"),
+            format!("site \"{name}\" is down, and its replicas are being marked stale"),
         )
         .detail(error.message().to_owned())
-        .hint("Run the transaction again."))
+        .hint("Retry the transaction."))
     }
 }
 

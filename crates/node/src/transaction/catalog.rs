@@ -48,10 +48,10 @@ impl CatalogView<'_> {
         self.catalog_state.lock().ddl.is_some()
     }
 
-    /// Whether a definition is still the one in force (under the table's lock, it then stays so).
+    /// Checks that `table` is still the current definition. Under the table's lock, it then remains current.
     pub(super) fn check_current(&self, table: &Arc<Table>) -> Result<()> {
         let state = self.catalog_state.lock();
-        // A topic's events are written for its consumers as well.
+        // Compare the topic too, because its events are also written for each consumer.
         let is_in = |newest: &Definitions| {
             newest.tables.get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
                 && newest.topics.get(&table.id) == state.definitions.topics.get(&table.id)
@@ -63,8 +63,8 @@ impl CatalogView<'_> {
         if current { Ok(()) } else { Err(changed(table)) }
     }
 
-    /// Makes sure that the children that were looked at are all that there are, and that they were looked for where they lie: their tables may have changed
-    /// since the statement began, and only the parents' rows were locked.
+    /// Checks that the child tables have not changed since the statement began. Only the parent rows were locked, so a
+    /// concurrent change could have hidden children from the search.
     pub(super) fn check_children(&self, table: &Table, definitions: &Definitions) -> Result<()> {
         if self.sees_newest_catalog() {
             return Ok(());
@@ -78,7 +78,7 @@ impl CatalogView<'_> {
         tables.filter_map(|id| definitions.tables.get(&id)).try_for_each(|child| self.check_current(child))
     }
 
-    /// Makes sure, once a snapshot is taken, that what it shows of a copy is what the fragment was then.
+    /// Checks, after a snapshot is taken, that the replica was serving the fragment at that time.
     pub(super) fn check_serves(&self, table: &Arc<Table>, at: usize, site: SiteId) -> Result<()> {
         self.node.role.check_term()?;
         self.check_whole(table, at, site)?;
@@ -88,13 +88,13 @@ impl CatalogView<'_> {
         self.check_copy(table, at, |now| !now.is_lost && now.reads.contains(&site))
     }
 
-    /// Makes sure, once a snapshot is taken, that it shows a whole copy. Of one at another node, the commit makes sure.
+    /// Checks, after a snapshot is taken, that the replica is complete. A remote replica is checked at commit.
     fn check_whole(&self, table: &Table, at: usize, site: SiteId) -> Result<()> {
         let Some(fragment) = table.leaderless().and(table.fragments.get(at)) else { return Ok(()) };
         self.node.replicator()?.check_not_void((fragment.id, site))
     }
 
-    /// Makes sure that the copy at which a fragment's rows are locked is still the one. The caller holds the table's lock.
+    /// Checks that a fragment's rows are still locked on the same replicas. The caller must hold the table's lock.
     pub(super) fn check_locks(&self, table: &Arc<Table>, at: usize) -> Result<()> {
         if self.is_in_force(table) {
             return Ok(());
@@ -103,7 +103,7 @@ impl CatalogView<'_> {
         self.check_copy(table, at, |now| now.locks == locks)
     }
 
-    /// Makes sure that no fragment has had other serving copies since the transaction began.
+    /// Checks that no fragment's serving replicas have changed since the transaction began.
     pub(super) fn check_unmoved(&self) -> Result<()> {
         if self.sees_newest_catalog() {
             return Ok(());
@@ -120,44 +120,45 @@ impl CatalogView<'_> {
 
     pub(super) fn sees_newest_catalog(&self) -> bool {
         let state = self.catalog_state.lock();
-        // Who changes the catalog is the only one.
+        // The holder of the catalog lock always has the newest catalog.
         state.ddl.is_some() || Arc::ptr_eq(&state.definitions, &self.node.catalog.current.load())
     }
 
-    /// Whether a definition is the newest one. A statement that looks for its rows again has been planned with older ones than the
-    /// transaction sees by then.
+    /// Returns true if `table` is the newest definition. A statement that rereads its rows may have been planned with
+    /// an older one than the transaction now sees.
     fn is_in_force(&self, table: &Arc<Table>) -> bool {
         self.node.catalog.current.load().tables.get(&table.id).is_some_and(|now| Arc::ptr_eq(now, table))
-            // Who changes the catalog is the only one.
+            // The holder of the catalog lock always has the newest catalog.
             || self.holds_catalog_lock()
     }
 
-    /// A fragment that is gone, or was emptied, is read as it was; but not one whose rows may live on in heirs.
+    /// Checks the fragment's current route with `is_valid`. A dropped or truncated fragment can still be read as it
+    /// was, but not one that was split or merged.
     fn check_copy(&self, table: &Arc<Table>, at: usize, good: impl Fn(Route<'_>) -> bool) -> Result<()> {
         let newest = self.node.catalog.current.load();
         let Some(now) = newest.tables.get(&table.id) else { return Ok(()) };
         let id = table.fragments.get(at).map(|f| f.id);
         let what = match id.and_then(|id| Route::of(now, now.fragment_position(id)?)).map(good) {
-            Some(false) => format!("copies of table \"{}\" have changed places", table.name),
+            Some(false) => format!("replicas of table \"{}\" have moved", table.name),
             None if now.splitting.generation != table.splitting.generation => {
-                format!("fragments of table \"{}\" were split or merged", table.name)
+                format!("fragments of table \"{}\" have been split or merged", table.name)
             }
             _ => return Ok(()),
         };
         let error = Error::new(ErrorKind::SerializationFailure, format!("{what} since the statement began"))
-            .hint("Run the transaction again.")
+            .hint("Retry the transaction.")
             .table(&table.name);
-        // Who has no table's lock has only read.
+        // A transaction without table locks has only read.
         Err(if self.lock_set.is_empty() { error.before_any_effect() } else { error })
     }
 }
 
-/// 40001: what a statement went by does not hold any more.
+/// Returns the error for a table definition that changed during a statement (40001).
 fn changed(table: &Table) -> Error {
     Error::new(
         ErrorKind::SerializationFailure,
         format!("the definition of table \"{}\" has changed since the statement began", table.name),
     )
-    .hint("Run the transaction again.")
+    .hint("Retry the transaction.")
     .table(&table.name)
 }

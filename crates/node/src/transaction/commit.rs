@@ -1,12 +1,14 @@
-//! The transaction's end: one durable write at one participant, or an atomic commit over several.
+//! Commits a transaction, with one durable write at a single participant or an atomic commit across several.
 //!
-//! A participant counts where the transaction has written, and also where it has only locked what its writes elsewhere may rest on: such
-//! locks have to last until the decision. Everybody else has read, and is let go (or, where the engine validates reads, votes by ending).
-//! A change of the catalog is a write at home, and so the catalog's new state *is* the decision of a transaction that changes it together with
-//! tables at sites.
+//! A participant takes part in the decision if the transaction has written there. It also does if the transaction holds
+//! locks there on which writes elsewhere may depend, because those locks must last until the decision. Every other
+//! participant has only read. It is released or, if its engine validates reads, votes by committing.
 //!
-//! Invariant: what others wait for is given back when the outcome is known, after a committed catalog is in force, whether
-//! or not the session still waits for it.
+//! A catalog change is a write at the home participant. For a transaction that also changes tables on other sites, the
+//! new catalog is therefore written together with the commit decision.
+//!
+//! Invariant: locks are released once the outcome is known and any committed catalog is published, even if the session
+//! has stopped waiting.
 
 use super::Txn;
 use super::branches::BranchList;
@@ -35,7 +37,7 @@ pub(super) struct Committer<'a> {
 }
 
 impl Committer<'_> {
-    /// Commits what the transaction has done, and gives back what others may wait for.
+    /// Commits the transaction's branches and releases its locks.
     pub(super) async fn commit_branches(&self, mut branches: BranchList, ddl: Option<Ddl>) -> Result<Timestamp> {
         let changes_catalog = ddl.as_ref().is_some_and(Ddl::has_changes);
         let wrote = changes_catalog || branches.iter().any(|(_, branch)| branch.has_writes());
@@ -72,10 +74,12 @@ impl Committer<'_> {
                 return Err(error);
             }
         };
-        let Some(txn) = self.owner.this.upgrade() else { return Err(Error::internal("a transaction outlived itself")) };
+        let Some(txn) = self.owner.this.upgrade() else {
+            return Err(Error::internal("transaction was dropped during its commit"));
+        };
         let settle = Box::new(Settle { txn, ddl, dropped });
         if alone {
-            // In a task of its own, so that a catalog that was committed comes into force also if nobody waits any more.
+            // Use a separate task, so that a committed catalog is published even if the caller is cancelled.
             let committing = tokio::spawn(async move {
                 let counts = |branch: &Arc<dyn Branch>| branch.has_locks();
                 let outcome = commit_alone(branches, counts).await;
@@ -95,8 +99,10 @@ impl Committer<'_> {
         coordinator::commit(&self.node.coordinator, self.id, parts, settle).await
     }
 
-    /// What a serializable transaction has read is validated where it has read it. If other copies serve now, those that write at them
-    /// would not meet it, so it cannot commit; and none may begin to serve while it does.
+    /// Locks the set of serving replicas for the commit of a serializable writer, and checks that it has not changed.
+    ///
+    /// Reads are validated on the replicas where they ran. Writers on newly serving replicas would not conflict with
+    /// them.
     async fn share_serving(&self, wrote: bool) -> Result<Option<Serving<'_>>> {
         if !wrote || self.options.isolation != Isolation::Serializable {
             return Ok(None);
@@ -106,7 +112,7 @@ impl Committer<'_> {
         Ok(Some(guard))
     }
 
-    /// Puts the changed catalog into the branch at home.
+    /// Writes the changed catalog to the home participant's branch.
     async fn prepare_catalog(&self, branches: &mut BranchList, ddl: Option<&Ddl>) -> Result<Vec<Purge>> {
         let Some(ddl) = ddl.filter(|ddl| ddl.has_changes()) else { return Ok(vec![]) };
         let home = self.node.home.site.participant();
@@ -121,7 +127,7 @@ impl Committer<'_> {
         ddl.write(self.node, &*branch).await
     }
 
-    /// The branches as the coordinator wants them.
+    /// Converts the branches to the form that the coordinator needs.
     fn parts(
         &self,
         branches: BranchList,
@@ -142,11 +148,12 @@ impl Committer<'_> {
                 Work::Read
             };
             if work == Work::Wrote && !known.contains(&p) {
-                // After a crash nobody would know of the site at which a branch is prepared.
+                // After a crash, recovery would not find a branch prepared on a site that is not in the committed
+                // catalog.
                 return Err(Error::unsupported(
                     "creating a site and writing to it in one transaction is not supported",
                 )
-                .hint("COMMIT between them."));
+                .hint("Commit the creation of the site first."));
             }
             let site = self.node.coordinator.site(p);
             let site = site.ok_or_else(|| Error::internal(format!("participant {p} has no site")))?;
@@ -156,8 +163,8 @@ impl Committer<'_> {
     }
 }
 
-/// Commits with at most one participant whose commit matters: the others, which may still find that their reads fit no serial order,
-/// come first.
+/// Commits a transaction with at most one deciding participant. The read-only branches commit first, because they can
+/// still fail serialization checks.
 async fn commit_alone(branches: BranchList, counts: impl Fn(&Arc<dyn Branch>) -> bool) -> Result<Timestamp> {
     let mut timestamp = Timestamp(0);
     let (writers, readers): (BranchList, BranchList) = branches.into_iter().partition(|(_, branch)| counts(branch));
@@ -167,7 +174,7 @@ async fn commit_alone(branches: BranchList, counts: impl Fn(&Arc<dyn Branch>) ->
     Ok(timestamp)
 }
 
-/// What follows from the outcome.
+/// Publishes a committed catalog and releases the transaction's locks once the outcome is known.
 struct Settle {
     txn: Arc<Txn>,
     ddl: Option<Ddl>,

@@ -1,6 +1,8 @@
-//! A transaction's part in leaderless tables: it works at one copy of each fragment, which catches up before it is used and is followed by the others after the commit.
+//! A transaction's access to leaderless tables. It uses one replica of each fragment, which catches up before use. The
+//! other replicas receive the changes after the commit.
 //!
-//! Invariant: nothing is read of a copy that lacks what the session has seen, or what a read quorum had when the statement first came to it.
+//! Invariant: a replica is read only if it has everything that the session has seen, and everything that a read quorum
+//! had when the statement first accessed it.
 
 use super::branches::Branches;
 use super::usage::Usage;
@@ -16,24 +18,25 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What a transaction keeps of this.
+/// A transaction's state for leaderless tables.
 #[derive(Default)]
 pub(super) struct Leaderless {
     session: Option<Arc<SessionClock>>,
     request: Option<String>,
     used: BTreeMap<FragmentId, Used>,
-    /// Copies that are chosen, and have yet to catch up.
+    /// Chosen replicas that have not caught up yet.
     due: Vec<CopyId>,
-    /// The snapshots of the statement, or of the transaction where it has one for all, have shown something.
+    /// True if something was read from the current snapshots, which are per statement or per transaction.
     has_read: bool,
 }
 
 #[derive(Clone, Copy)]
 struct Used {
     site: SiteId,
-    /// It has caught up for the running statement, or is about to.
+    /// True if the replica has caught up for the current statement, or is queued to.
     is_current: bool,
-    /// Rows are locked there. It catches up no more then: a merge could be waiting for them.
+    /// True if rows are locked on the replica. It then no longer catches up, because a merge could block on those
+    /// locks.
     is_locked: bool,
     is_written: bool,
 }
@@ -46,13 +49,13 @@ impl Leaderless {
         }
     }
 
-    /// A statement begins, with snapshots of its own.
+    /// Resets the state for a statement that takes its own snapshots.
     pub(super) fn renew(&mut self) {
         self.has_read = false;
         self.used.values_mut().filter(|used| !used.is_locked).for_each(|used| used.is_current = false);
     }
 
-    /// Something is about to be read, unless a copy has to catch up first.
+    /// Returns true, and records a read, unless a replica must catch up first.
     pub(super) fn may_read(&mut self) -> bool {
         self.has_read |= self.due.is_empty();
         self.due.is_empty()
@@ -70,13 +73,13 @@ pub(super) struct LeaderlessAccess<'a> {
 }
 
 impl LeaderlessAccess<'_> {
-    /// The copy of a leaderless table's fragment at which the transaction works.
+    /// Returns the replica of a leaderless fragment that the transaction uses, choosing one if necessary.
     pub(super) fn working_copy(&self, table: &Table, at: usize) -> Option<SiteId> {
         let fragment = table.leaderless().and(table.fragments.get(at))?;
         let mut part = self.leaderless_state.lock();
         let Leaderless { session, used, due, .. } = &mut *part;
         let known = used.get(&fragment.id).copied().filter(|used| fragment.replicas.contains(&used.site));
-        let mut copy = match known {
+        let mut chosen = match known {
             Some(used) => used,
             None => {
                 let usable = self.node.replicator().map(|replicator| replicator.usable(fragment)).unwrap_or_default();
@@ -87,14 +90,14 @@ impl LeaderlessAccess<'_> {
                 Used { site, is_current: false, is_locked: false, is_written: false }
             }
         };
-        if !std::mem::replace(&mut copy.is_current, true) {
-            due.push((fragment.id, copy.site));
+        if !std::mem::replace(&mut chosen.is_current, true) {
+            due.push((fragment.id, chosen.site));
         }
-        used.insert(fragment.id, copy);
-        Some(copy.site)
+        used.insert(fragment.id, chosen);
+        Some(chosen.site)
     }
 
-    /// As [`Txn::route`], but for a leaderless table with the one copy that is worked at, which has caught up.
+    /// Like [`Txn::route`], but restricts a leaderless table to the one replica in use, after it has caught up.
     pub(super) async fn working_route<'a>(&self, table: &'a Table, at: usize) -> Result<Route<'a>> {
         let route = route::of_fragment(table, at)?;
         let Some(site) = self.working_copy(table, at) else { return Ok(route) };
@@ -105,7 +108,8 @@ impl LeaderlessAccess<'_> {
         Ok(route.at(site))
     }
 
-    /// Has the copies that are chosen catch up. `reads`: snapshots have to show that; locks show the newest rows anyway.
+    /// Makes the chosen replicas catch up. `reads` is true if the snapshots must show the result. Locking reads see the
+    /// latest rows anyway.
     pub(super) async fn catch_up(&self, reads: bool) -> Result<()> {
         if self.leaderless_state.lock().may_read() {
             return Ok(());
@@ -116,7 +120,7 @@ impl LeaderlessAccess<'_> {
     async fn catch_up_due(&self, reads: bool) -> Result<()> {
         if self.options.isolation == Isolation::Serializable {
             return Err(Error::unsupported("SERIALIZABLE is not supported with leaderless tables")
-                .detail("Other copies take writes that this transaction cannot know of.")
+                .detail("Other replicas accept writes that this transaction cannot detect.")
                 .hint("Use REPEATABLE READ, or replication = 'quorum'."));
         }
         let (replicator, _turn) = (self.node.replicator()?, self.catch_up_lock.lock().await);
@@ -140,15 +144,14 @@ impl LeaderlessAccess<'_> {
         }
     }
 
-    /// Makes sure that the snapshot at a site shows what was merged there by a time.
+    /// Ensures that the snapshot on a site includes the changes merged there up to `merged_at`.
     fn see_merged(&self, site: SiteId, merged_at: u64, has_read: bool, reads: bool) -> Result<()> {
         let Some(branch) = self.branches.open_branch(self.node.sites.participant(site)?)? else { return Ok(()) };
         let per_statement = self.options.isolation == Isolation::ReadCommitted;
         if per_statement && !has_read {
             branch.begin_statement();
         } else if branch.snapshot().0 <= merged_at && (reads || !per_statement) {
-            let message =
-                "could not serialize access: a copy of a leaderless table has caught up since the snapshot was taken";
+            let message = "could not serialize access: a replica of a leaderless table has caught up since the snapshot was taken";
             return Err(
                 Error::new(ErrorKind::SerializationFailure, message).hint("The transaction might succeed if retried.")
             );
@@ -156,7 +159,8 @@ impl LeaderlessAccess<'_> {
         Ok(())
     }
 
-    /// A savepoint was returned to: the copies that a statement has failed to bring up are not waited for by the next one.
+    /// Discards pending catch-ups after a rollback to a savepoint, so that the next statement does not wait for those
+    /// that failed.
     pub(super) fn forget_due(&self) {
         let mut part = self.leaderless_state.lock();
         for (fragment, _) in std::mem::take(&mut part.due) {
@@ -166,21 +170,21 @@ impl LeaderlessAccess<'_> {
         }
     }
 
-    /// Refuses a write under a request id to a table that keeps none: whoever relies on the id would have it count twice.
+    /// Rejects a write with a request ID to a table that does not record them, because a retry would be applied twice.
     pub(super) fn check_keeps_request(&self, table: &Table) -> Result<()> {
         if table.leaderless().is_some() || self.leaderless_state.lock().request.is_none() {
             return Ok(());
         }
-        Err(Error::unsupported(format!("table \"{}\" is not leaderless, and keeps no request ids", table.name))
-            .detail("If the write were sent again, it would be made again.")
+        Err(Error::unsupported(format!("table \"{}\" is not leaderless and does not support request IDs", table.name))
+            .detail("If the write were retried, it would be applied twice.")
             .hint("RESET atoll.request_id.")
             .table(&table.name))
     }
 
-    /// Applies changes at the copy that is worked at.
+    /// Applies changes to the replica that the transaction uses.
     pub(super) async fn apply_leaderless(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
         let site = self.working_route(table, at).await?.writes.first().copied();
-        let replica = route::replica(table, at, site.ok_or_else(|| Error::internal("a fragment has no copy"))?)?;
+        let replica = route::replica(table, at, site.ok_or_else(|| Error::internal("fragment has no replica"))?)?;
         let (replicator, copy) = (self.node.replicator()?, (replica.fragment, replica.site));
         let (is_first, request) = {
             let part = self.leaderless_state.lock();
@@ -198,7 +202,7 @@ impl LeaderlessAccess<'_> {
         let Some(request) = request else { return branch.apply(&replica, changes).await };
         let outcome = branch.apply_once(&replica, changes, &request).await;
         if outcome.as_ref().is_err_and(|error| error.constraint_name() == Some(REQUEST_CONSTRAINT)) {
-            // This answer takes the place of the acknowledgement that was lost, and promises as much.
+            // The duplicate-request error replaces the lost acknowledgement, so it must give the same quorum guarantee.
             let clock = replicator.standing_of(copy).await?.clock;
             let achieved = replicator.spread(copy, clock.clone()).await?;
             if let Some(session) = &self.leaderless_state.lock().session {
@@ -209,14 +213,15 @@ impl LeaderlessAccess<'_> {
         outcome
     }
 
-    /// Before the commit: enough copies can be reached for it.
+    /// Checks before the commit that enough replicas are reachable for each write quorum.
     pub(super) fn check_write_quorums(&self) -> Result<()> {
         let part = self.leaderless_state.lock();
         let mut written = part.used.iter().filter(|(_, used)| used.is_written);
         written.try_for_each(|(fragment, used)| self.node.replicator()?.check_write_quorum((*fragment, used.site)))
     }
 
-    /// However the transaction ends: the session has seen what the copies have, as far as that is known without asking.
+    /// Advances the session's clock to the last known progress of the replicas used. Called however the transaction
+    /// ends.
     pub(super) fn note_seen(&self) {
         let part = self.leaderless_state.lock();
         let (Some(replicator), Some(session)) = (&self.node.replicator, &part.session) else { return };
@@ -227,7 +232,7 @@ impl LeaderlessAccess<'_> {
         }
     }
 
-    /// After the commit: waits for the write quorums, and tells the session what it has seen.
+    /// Waits for the write quorums after the commit, and updates the session's clock.
     pub(super) async fn acknowledge(&self, wrote: bool) -> Result<()> {
         let (used, session) = {
             let mut part = self.leaderless_state.lock();
@@ -262,7 +267,7 @@ impl LeaderlessAccess<'_> {
         }
         let asking = async {
             if is_written {
-                // After two phases, the last one may still be on its way.
+                // The second phase of a two-phase commit may still be in progress.
                 self.node.coordinator.clear(self.node.sites.participant(used.site)?).await?;
             }
             replicator.standing_of(copy).await
@@ -280,13 +285,14 @@ impl LeaderlessAccess<'_> {
 fn unconfirmed(cause: &Error) -> Error {
     Error::new(
         ErrorKind::StatementCompletionUnknown,
-        "the transaction is committed, but a copy that it has used is lost since",
+        "the transaction is committed, but a replica that it used has since become unavailable",
     )
     .detail(cause.message().to_owned())
     .indeterminate()
 }
 
-/// Refuses changes that would make a row another one: that is a DELETE and an INSERT, which meet conflicts each by itself.
+/// Rejects updates of the key. Such an update amounts to a DELETE and an INSERT, whose conflicts would be resolved
+/// independently.
 pub(super) fn check_keys_stay(table: &Table, changes: &[RowChange]) -> Result<()> {
     let key = if table.leaderless().is_some() { table.key_positions() } else { return Ok(()) };
     let moves = |change: &RowChange| match change {
@@ -297,6 +303,6 @@ pub(super) fn check_keys_stay(table: &Table, changes: &[RowChange]) -> Result<()
         return Ok(());
     }
     Err(Error::unsupported(format!("UPDATE of the key of leaderless table \"{}\" is not supported", table.name))
-        .detail("By the key, copies know which of their rows are the same.")
-        .hint("DELETE the row, and INSERT another one."))
+        .detail("Replicas identify rows by their key.")
+        .hint("Delete the row and insert a new one."))
 }

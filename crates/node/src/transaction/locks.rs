@@ -56,17 +56,18 @@ pub(super) struct Locker<'a> {
 }
 
 impl Locker<'_> {
-    /// Takes the right to change the catalog, to the end.
+    /// Acquires the catalog lock until the transaction ends.
     pub(super) async fn lock_catalog(&self) -> Result<()> {
         self.ddl().await.map(|_| ())
     }
 
-    /// The transaction's overlay, begun if there is none.
+    /// Returns the transaction's overlay, creating it if necessary.
     pub(super) async fn ddl(&self) -> Result<Ddl> {
         if let Some(ddl) = self.catalog_state.lock().ddl.clone() {
             return Ok(ddl);
         }
-        // Tables at databases may be concerned, or none: idle transactions there hold no change up.
+        // The change may not involve external databases, so wait only briefly. Idle transactions there must not block
+        // DDL.
         self.branches.admit(HURRY, true).await?;
         let deadlocked = || self.node.deadlocks().waits_for_itself(self.id);
         let request = Request { owner: self.id, timeout: self.options.lock_timeout, deadlocked: &deadlocked };
@@ -78,7 +79,7 @@ impl Locker<'_> {
         if self.options.isolation != Isolation::ReadCommitted && !Arc::ptr_eq(&state.definitions, &base) {
             return Err(Error::new(
                 ErrorKind::SerializationFailure,
-                "could not serialize access: the catalog has changed since the transaction began",
+                "could not serialize access due to a concurrent catalog change",
             )
             .hint("The transaction might succeed if retried."));
         }
@@ -87,7 +88,7 @@ impl Locker<'_> {
         Ok(ddl)
     }
 
-    /// Takes a table's lock unless it is held.
+    /// Acquires a table lock unless it is already held.
     pub(super) async fn hold(&self, table: RelationId, lock: TableLock) -> Result<()> {
         let held = self.lock_set.held.lock().iter().find(|h| h.table == table).map(|h| h.lock);
         if matches!((held, lock), (Some(TableLock::Exclusive), _) | (Some(TableLock::Write), TableLock::Write)) {
@@ -103,7 +104,7 @@ impl Locker<'_> {
             }
             let lock = self.node.gates.lock(table, lock, &request).await?;
             let mut held = self.lock_set.held.lock();
-            // Another task of the statement may have taken it meanwhile: one is enough.
+            // Another task of the statement may have acquired the lock in the meantime.
             if !held.iter().any(|h| h.table == table) {
                 held.push(lock);
             }
@@ -112,7 +113,7 @@ impl Locker<'_> {
         self.node.deadlocks().watched(self.id, taking).await
     }
 
-    /// Has this node take what it needs of a table's lock from the others.
+    /// Acquires the cluster-wide lock that corresponds to a table lock.
     async fn share(&self, table: RelationId, lock: TableLock) -> Result<()> {
         let Some(term) = &self.node.role.term else { return Ok(()) };
         let mode = match lock {
@@ -126,9 +127,9 @@ impl Locker<'_> {
         Ok(())
     }
 
-    /// Shows other nodes, while something is being taken, that the transaction waits for a lock between them.
+    /// Awaits `acquire` while the deadlock detector sees the transaction as waiting for a cluster-wide lock.
     async fn waiting_for<T>(&self, resource: Resource, mode: Mode, taking: impl Future<Output = T>) -> T {
-        /// Takes that back, however the waiting ends.
+        /// Clears the awaited lock on drop.
         struct Shown<'a>(&'a LockSet);
         impl Drop for Shown<'_> {
             fn drop(&mut self) {

@@ -139,7 +139,7 @@ impl Txn {
 impl Drop for Txn {
     fn drop(&mut self) {
         self.rollback();
-        // Also when `commit` was given up half-way.
+        // Unregister the transaction even if `commit` was cancelled midway.
         self.node.active.end(self.id);
     }
 }

@@ -13,13 +13,13 @@ use atoll_ports::site::Branch;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Uncommitted changes of the catalog.
+/// Uncommitted catalog changes.
 #[derive(Clone)]
 pub(super) struct Ddl {
-    /// The committed catalog beneath.
+    /// The committed catalog on which the changes are based.
     base: Arc<Definitions>,
     pub(super) current: Arc<Definitions>,
-    /// The DDL lock, shared by the savepoints' copies.
+    /// The catalog lock, shared with the clones in savepoints.
     _lock: Arc<CatalogRight>,
 }
 
@@ -33,12 +33,12 @@ impl Ddl {
         self.current.version != self.base.version
     }
 
-    /// The lock alone, after all changes were undone.
+    /// Returns an overlay that has no changes but retains the lock.
     pub(super) fn emptied(self, definitions: &Arc<Definitions>) -> Self {
         Ddl { current: definitions.clone(), ..self }
     }
 
-    /// Puts the new catalog, what is to be purged, and positions of new sequences into the committing branch.
+    /// Writes the new catalog, the replicas to purge and the positions of new sequences to the committing branch.
     pub(super) async fn write(&self, node: &NodeContext, branch: &dyn Branch) -> Result<Vec<Purge>> {
         let catalog = &self.current.catalog;
         persist::write(branch, CATALOG, catalog.written_format(), &**catalog)?;
@@ -49,7 +49,8 @@ impl Ddl {
             persist::remove(branch, &persist::group(group.id))?;
         }
         if !dropped.is_empty() {
-            // The branch's snapshot may be older than the last change of the list; whoever changed it held the DDL lock.
+            // Read the list from a new branch, because `branch` may have an older snapshot. The catalog lock excludes
+            // concurrent changes.
             let newest = node.home.branch().await?;
             let mut list = persist::purges(&*newest)?;
             newest.rollback();
@@ -58,7 +59,7 @@ impl Ddl {
         }
         for (id, sequence) in &self.current.sequences {
             if !self.base.sequences.contains_key(id) {
-                // Another node's leases are its own.
+                // Only the coordinator holds sequence leases.
                 let keeps = node.role.term.as_ref().is_none_or(|term| term.leads());
                 node.sequences.write_created(sequence, branch, keeps).await?;
             }
@@ -69,7 +70,7 @@ impl Ddl {
         Ok(dropped)
     }
 
-    /// Makes the committed catalog visible to all.
+    /// Publishes the committed catalog on all nodes.
     pub(super) async fn publish(&self, node: &NodeContext, dropped: Vec<Purge>) {
         for id in self.current.sequences.keys().filter(|id| !self.base.sequences.contains_key(id)) {
             match &node.role.term {
@@ -84,7 +85,7 @@ impl Ddl {
         node.catalog.broadcast(&self.current, dropped).await;
     }
 
-    /// Forgets sequences whose creation is undone.
+    /// Unregisters the sequences whose creation is rolled back.
     pub(super) fn forget_created(&self, node: &NodeContext) {
         self.forget_created_since(None, node);
     }
@@ -99,7 +100,8 @@ impl Ddl {
     }
 }
 
-/// All copies of all fragments that Atoll has made: what it has adopted, it never purges. Of those, a replica group still has to forget that it has them.
+/// Returns all replicas that must be purged when they are dropped. Adopted tables are never purged, but are included
+/// for replica groups, which must remove their record of them.
 pub(super) fn copies(catalog: &Catalog) -> impl Iterator<Item = Purge> {
     let made = move |f: &Fragment| {
         let (id, sites) = (f.id, f.copies().filter(|site| !f.adopted.contains_key(site) || catalog.is_group(*site)));
@@ -108,7 +110,8 @@ pub(super) fn copies(catalog: &Catalog) -> impl Iterator<Item = Purge> {
     catalog.tables.values().flat_map(move |t| t.fragments.iter().chain(t.heirs()).flat_map(made))
 }
 
-/// What is to be purged at the members of groups that are dropped, and so purge nothing any more: their logs, and their share of `dropped` and of earlier purges.
+/// Returns the purges needed on the members of dropped groups, which can no longer purge anything themselves. These are
+/// their logs, and their part of `dropped` and of earlier pending purges.
 fn purges_at_members(node: &NodeContext, before: &Catalog, next: &Catalog, dropped: &[Purge]) -> Vec<Purge> {
     let earlier: Vec<Purge> = node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
     let mut purges = vec![];

@@ -1,8 +1,9 @@
-//! Where rows belong and where they are.
+//! Determines the fragment in which a row belongs or is stored.
 //!
-//! A derived table's row lies where its parent's row lies. When a row is *written*, the parent's row is locked (shared), so it can
-//! neither go nor move before this transaction ends, and what was found may be kept ([`Known`]). To *find* a row that is there already,
-//! the transaction's view is enough: whoever then locks the row learns whether the view is still true.
+//! A row of a derived table is stored with its parent row. To *write* such a row, the transaction takes a shared lock
+//! on the parent row. The parent then cannot be deleted or moved until the transaction ends, so the lookup can be
+//! cached ([`LockedParents`]). To *find* an existing row, the transaction's snapshot is enough, because locking the row
+//! later reveals whether it has changed.
 
 use super::branches::Branches;
 use super::catalog::CatalogView;
@@ -15,13 +16,13 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Parents' rows kept in mind at most; beyond, all are forgotten (their locks stay) and looked up anew.
+/// Maximum number of cached parent rows. The cache is cleared when it is full, but the locks are retained.
 const MAX_KNOWN: usize = 100_000;
 
-/// Table, unique order, and a hash of the values.
+/// A table, a unique index and a hash of the values.
 type KnownKey = (RelationId, Option<IndexId>, u64);
 
-/// Parents' rows that this transaction has found and locked: the values, and the fragment that they are in.
+/// A cache of the parent rows that this transaction has found and locked, with their fragments.
 #[derive(Default)]
 pub(super) struct Known {
     rows: HashMap<KnownKey, Vec<(Vec<Value>, usize)>>,
@@ -45,7 +46,7 @@ impl Known {
         self.rows.clear();
     }
 
-    /// Forgets a table's rows, because some of them are about to change.
+    /// Evicts a table's rows, because some of them are about to change.
     pub(super) fn forget(&mut self, table: RelationId) {
         if !self.rows.is_empty() {
             self.rows.retain(|(t, _, _), _| *t != table);
@@ -61,7 +62,7 @@ pub(super) struct Placement<'a> {
 }
 
 impl Placement<'_> {
-    /// The fragment of a row that is there, or that would be written, as this transaction sees it; locks nothing.
+    /// Returns the fragment of an existing or prospective row in the transaction's snapshot. Takes no locks.
     pub(super) async fn place_seen(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
         match table.place(row) {
             Place::Fragment(at) => Ok(at),
@@ -83,7 +84,7 @@ impl Placement<'_> {
         }
     }
 
-    /// The fragment into which a row is to be written; a parent that decides it is locked.
+    /// Returns the fragment to which a row must be written. Locks the parent row if that determines the fragment.
     pub(super) async fn place_for_write(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
         match table.place(row) {
             Place::Fragment(at) => Ok(at),
@@ -98,10 +99,10 @@ impl Placement<'_> {
         }
     }
 
-    /// The parent of a derived table, and the value by which a row refers to it.
+    /// Returns the parent of a derived table, and the value by which `row` references it.
     pub(super) fn parent_of<'a>(&self, table: &Table, row: &'a [Value]) -> Result<(Arc<Table>, &'a Value)> {
         let Fragmentation::Derived { parent, column, .. } = &table.fragmentation else {
-            return Err(Error::internal("only rows of derived tables lie with a parent"));
+            return Err(Error::internal("only a derived table has a parent"));
         };
         let parent = self
             .catalog
@@ -117,7 +118,8 @@ impl Placement<'_> {
         Ok((parent, value))
     }
 
-    /// The fragment, of these, where a parent's row with these unique values is, the row being locked (shared).
+    /// Finds the parent row with the given unique values in `fragments`, takes a shared lock on it, and returns its
+    /// fragment.
     pub(super) async fn locked_parent(
         &self,
         parent: &Arc<Table>,
@@ -138,7 +140,8 @@ impl Placement<'_> {
                 break;
             }
         }
-        // Its rows may have gone elsewhere since the statement began. The lock on the child's table, which the caller has, keeps them from now on.
+        // The parent's rows may have moved since the statement began. From now on, the caller's lock on the child table
+        // prevents that.
         if !self.catalog.sees_newest_catalog() {
             self.catalog.check_current(parent)?;
         }
@@ -148,7 +151,7 @@ impl Placement<'_> {
         Ok(found)
     }
 
-    /// The fragments in which a row with these unique values can be, the likeliest first.
+    /// Returns the fragments that can contain a row with the given unique values, the most likely first.
     pub(super) async fn fragments_of_unique(
         &self,
         table: &Arc<Table>,
@@ -163,7 +166,7 @@ impl Placement<'_> {
             },
         };
         if table.fragments.len() > 1 && table.confines_to_fragment(columns) {
-            // Only the columns of the unique order are known, which are enough to place the row.
+            // Only the columns of the unique index are known, but they are enough to place the row.
             let mut row = vec![Value::Null; table.columns.len()];
             for (column, value) in columns.iter().zip(values) {
                 if let Some(at) = table.position(*column) {
@@ -175,7 +178,7 @@ impl Placement<'_> {
                 Err(e) if matches!(e.kind(), ErrorKind::CheckViolation | ErrorKind::ForeignKeyViolation) => None,
                 Err(e) => return Err(e),
             };
-            // A row that lies with its parent may have moved with it since the statement began.
+            // A derived row may have moved with its parent since the statement began.
             let follows = matches!(table.place(&row), Place::WithParent);
             let others = (0..table.fragments.len()).filter(|at| follows && Some(*at) != seen);
             return Ok(seen.into_iter().chain(others).collect());

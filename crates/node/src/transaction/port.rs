@@ -110,7 +110,7 @@ impl Transaction for Txn {
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        // The locks are good for as long as no other copy takes the place of the one that they are at.
+        // Row locks are valid only while their replica is not replaced, which the table lock prevents.
         self.locks().hold(fragment.table.id, TableLock::Write).await?;
         self.catalog_view().check_locks(&fragment.table, fragment.at)?;
         self.node
@@ -193,7 +193,7 @@ impl Transaction for Txn {
     async fn commit(&self) -> Result<Timestamp> {
         if self.take_outgoing().is_some() {
             self.rollback();
-            return Err(Error::internal("events for a broker were not sent"));
+            return Err(Error::internal("outgoing broker events were not sent before commit"));
         }
         if let Err(error) = self
             .node

@@ -56,7 +56,7 @@ impl Reader<'_> {
         wanted: &[usize],
     ) -> Result<Option<Row>> {
         self.record_read(fragment);
-        // The version of what is read is told of the transaction's snapshot, but for databases.
+        // Versions of recorded reads refer to the transaction's snapshot, except in external databases.
         let may_be_outside = !self.usage.is_recording() || self.node.role.term.is_none();
         if may_be_outside && let Some((site, replica)) = self.site_to_read(fragment)? {
             self.node.meters.count_key(&fragment.table, fragment.at, key);
@@ -68,7 +68,7 @@ impl Reader<'_> {
         self.get(fragment, key).await
     }
 
-    /// The copy of a fragment to read, the same one throughout a statement.
+    /// Chooses the replica of a fragment to read. The choice is stable within a statement.
     pub(super) fn choose(&self, table: &Table, at: usize) -> Option<SiteId> {
         if table.leaderless().is_some() {
             return self.leaderless.working_copy(table, at);
@@ -82,9 +82,9 @@ impl Reader<'_> {
             return Some(*site);
         }
         let serving = self.node.sites.reachable(reads);
-        // Where the statement reads copies already, it can be joined.
+        // Prefer a site that the statement already reads from, so that joins can be pushed down.
         let beside = serving.iter().find(|site| choices.iter().any(|(_, chosen)| chosen == *site)).copied();
-        // Of different copies, the same states have different numbers.
+        // Versions are not comparable across replicas, so always use the same replica when reads are recorded.
         let notes = self.usage.is_recording();
         let same = || serving.get(fragment.id.0 as usize % serving.len().max(1)).copied().filter(|_| notes);
         let site = beside.or_else(same).or_else(|| self.node.sites.balanced(table, &serving))?;
@@ -113,7 +113,7 @@ impl Reader<'_> {
         Ok((site, self.followed(&open, batches)))
     }
 
-    /// A query that a site answers.
+    /// Runs a query that is pushed down to a site.
     pub(super) fn query_copies(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {
         let open = self.node.sites.get(site)?;
         let read: Vec<(Arc<Table>, usize)> = query
@@ -134,7 +134,8 @@ impl Reader<'_> {
         Ok(self.followed(&open, batches))
     }
 
-    /// What a site reads where others may have copies too: counted while it is under way, and told of like any other outcome if the site is lost meanwhile.
+    /// Wraps a scan of a replicated fragment, so that it counts towards the site's load and a failure of the site is
+    /// reported.
     fn followed(&self, open: &OpenSite, batches: BatchStream) -> BatchStream {
         let (this, site, reading) = (self.txn.clone(), open.site.id(), Reading::start(open.scans.clone()));
         let told = move |batch: Result<_>| {
@@ -150,7 +151,7 @@ impl Reader<'_> {
         batches.map(told).boxed()
     }
 
-    /// Reads in the branch of a site, which is begun for it where this is the first touch of the participant.
+    /// Runs a read on a site's branch, which is opened if this is the first access to the participant.
     fn read_at(
         &self,
         open: &OpenSite,
@@ -171,8 +172,9 @@ impl Reader<'_> {
         Ok(stream::once(opened).try_flatten().boxed())
     }
 
-    /// The site to ask for a committed row outside of the transaction, where that is the answer within it: in `ReadCommitted`, where it has
-    /// done nothing yet. To the node's own participant a transaction costs nothing.
+    /// Returns the site from which a row can be read outside the transaction with the same result. That holds in
+    /// `ReadCommitted` if the transaction has no locks or writes there. The home participant is excluded, because a
+    /// branch there is cheap.
     fn site_to_read(&self, fragment: &FragmentRef) -> Result<Option<(Arc<dyn Site>, Replica)>> {
         if self.node.coordinator.is_alone() || self.options.isolation != Isolation::ReadCommitted {
             return Ok(None);
@@ -188,7 +190,7 @@ impl Reader<'_> {
         Ok(branch.is_none_or(|b| !b.has_writes() && !b.has_locks()).then_some((site, replica)))
     }
 
-    /// A row that shows everything that clients were told to be committed.
+    /// Reads a row outside the transaction. The read sees all commits that were acknowledged to clients.
     async fn read_committed(
         &self,
         site: &dyn Site,
@@ -230,14 +232,14 @@ impl Reader<'_> {
         } else if self.node.role.term.is_none() {
             self.usage.external_version(replica.fragment)
         } else {
-            // Other nodes write there as well.
+            // Other nodes also write to this database, so its version is unknown.
             None
         };
         Ok(number.map(|number| Version { site, number }))
     }
 }
 
-/// Counts a scan as under way until its stream is dropped.
+/// Counts a scan as in progress until its stream is dropped.
 struct Reading(Arc<AtomicUsize>);
 
 impl Reading {

@@ -21,7 +21,7 @@ pub(super) struct RowLocker<'a> {
 }
 
 impl RowLocker<'_> {
-    /// Locks rows at every participant that holds a copy; at each, the locks stand for all copies there.
+    /// Locks rows at every participant that has a replica. One lock covers all replicas at that participant.
     pub(super) async fn lock_rows(
         &self,
         table: &Arc<Table>,
@@ -42,7 +42,8 @@ impl RowLocker<'_> {
                     asked.push(participant);
                     let replica = route::replica(table, at, *site)?;
                     let here = self.branches.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
-                    // Which of them the statement has read is not known here, and each knows only what changed since its own snapshot.
+                    // Combine the results. The statement may have read any replica, and each reports only changes since
+                    // its own snapshot.
                     for (row, here) in locked.iter_mut().zip(self.branches.noting_loss(*site, here)?) {
                         row.locked &= here.locked;
                         row.changed |= here.changed;

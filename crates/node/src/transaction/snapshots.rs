@@ -1,14 +1,17 @@
-//! Snapshots that go together, for statements that read at several participants.
+//! Consistent snapshots for statements that read from several participants.
 //!
-//! When a statement is planned, [`Transaction::site_for_read`](atoll_ports::cluster::Transaction::site_for_read) is asked for every fragment
-//! that it will scan, so by the first scan it is known at which participants. Their snapshots are then opened together, by the coordinator, so
-//! that none shows half of a commit. A participant that comes later (a subquery that is planned while others run; in `RepeatableRead`,
-//! the next statement) is added if its snapshot goes with those that are there, and is an error that can be retried if not.
+//! Planning calls [`Transaction::site_for_read`](atoll_ports::cluster::Transaction::site_for_read) for every fragment
+//! that the statement will scan, so the participants are known before the first scan. The coordinator then opens their
+//! snapshots together, so that no commit is partially visible.
 //!
-//! What a transaction has locked or written at a PostgreSQL site in `ReadCommitted` it reads with one snapshot per scan
-//! (see [`atoll_ports::site`]): of what is promised here, such a transaction gets the part that concerns the other participants.
+//! A participant can also be added later, by a subquery that is planned during execution or by the next statement in
+//! `RepeatableRead`. It is accepted if its snapshot is consistent with the existing ones. Otherwise the read fails with
+//! a retryable error.
 //!
-//! Invariant: a participant is among the opened ones only if its snapshot goes with those of all others that are.
+//! In `ReadCommitted`, a transaction that has locked or written rows on a PostgreSQL site reads there with one snapshot
+//! per scan (see [`atoll_ports::site`]). For such a transaction, the guarantee covers only the other participants.
+//!
+//! Invariant: the snapshots of all opened participants are mutually consistent.
 
 use super::branches::{BranchSet, Branches};
 use super::leaderless::LeaderlessAccess;
@@ -20,14 +23,14 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// What is known of the snapshots of the running statement, or of the transaction where it has one for all statements.
+/// The state of the current snapshots, which are per statement or per transaction.
 #[derive(Default)]
 pub(super) struct View {
-    /// Participants at which the statement will read.
+    /// Participants from which the statement will read.
     announced: Vec<ParticipantId>,
-    /// Those whose snapshots are taken, and go together.
+    /// Participants whose snapshots are taken and mutually consistent.
     opened: Vec<ParticipantId>,
-    /// None of them was taken before.
+    /// A time before any of the snapshots was taken.
     since: Option<Moment>,
 }
 
@@ -40,19 +43,19 @@ pub(super) struct SnapshotState {
 }
 
 impl View {
-    /// A statement begins, with snapshots of its own.
+    /// Resets the state for a statement that takes its own snapshots.
     pub(super) fn renew(&mut self, now: Moment) {
         self.announced.clear();
         self.opened.clear();
         self.since = Some(now);
     }
 
-    /// Whether the statement reads at one participant, as was said when it was planned.
+    /// Returns true if the statement was planned to read from exactly one participant.
     pub(super) fn is_of_one(&self) -> bool {
         self.announced.len() == 1
     }
 
-    /// A snapshot is about to be taken.
+    /// Records the start time before the first snapshot is taken.
     pub(super) fn begin(&mut self, now: impl FnOnce() -> Moment) {
         if self.since.is_none() {
             self.since = Some(now());
@@ -71,7 +74,7 @@ pub(crate) struct Snapshots<'a> {
 }
 
 impl Snapshots<'_> {
-    /// Notes that the statement is going to read there.
+    /// Records that the statement will read from `site`.
     pub(crate) fn announce(&self, site: SiteId) {
         if self.node.coordinator.guards_reads(self.options)
             && let Ok(participant) = self.node.sites.participant(site)
@@ -83,7 +86,7 @@ impl Snapshots<'_> {
         }
     }
 
-    /// The branch that serves a site's reads, if it can be used as it is.
+    /// Returns a participant's branch if it is open and its snapshot is ready for reading.
     pub(super) fn ready_branch(&self, participant: ParticipantId) -> Result<Option<Arc<dyn Branch>>> {
         if self.node.coordinator.guards_reads(self.options)
             && !self.snapshot_state.view.lock().opened.contains(&participant)
@@ -93,7 +96,7 @@ impl Snapshots<'_> {
         self.branches.open_branch(participant)
     }
 
-    /// The branch that serves a site's reads, with a snapshot that goes with the others.
+    /// Returns the branch for reading from a site, with a snapshot that is consistent with the others.
     pub(crate) async fn branch_for_read(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
         self.leaderless.catch_up(true).await?;
         if !self.node.coordinator.guards_reads(self.options) {
@@ -109,7 +112,7 @@ impl Snapshots<'_> {
         }
         let per_statement = self.options.isolation == Isolation::ReadCommitted;
         let fresh = {
-            // What a branch that is there has seen cannot be seen anew, unless every statement sees something new.
+            // An existing branch cannot take a new snapshot, unless snapshots are per statement.
             self.snapshot_state.view.lock().opened.is_empty() && (per_statement || self.branch_set.is_empty())
         };
         if fresh {
@@ -139,7 +142,7 @@ impl Snapshots<'_> {
 
     async fn take_snapshots(&self, participants: &[ParticipantId], attempt: u32) -> Result<()> {
         if attempt > 1 {
-            // Commits may be held up from here on, and not for as long as a follower takes to catch up.
+            // From here on commits may be held back, and they must not wait for a follower to catch up.
             self.branches.leave_followers();
         }
         try_join_all(participants.iter().map(|p| self.take_snapshot(*p, attempt))).await.map(|_| ())
@@ -157,7 +160,7 @@ impl Snapshots<'_> {
         branch.take_snapshot().await
     }
 
-    /// A participant joins those that were read.
+    /// Adds a participant to those that were already read.
     async fn open_later(&self, participant: ParticipantId, site: SiteId) -> Result<()> {
         self.branches.clear(participant).await?;
         self.branches.branch_at(site).await?.take_snapshot().await?;

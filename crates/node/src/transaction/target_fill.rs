@@ -14,7 +14,7 @@ use atoll_ports::digest::Digest;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, Replica, RowChange};
 use std::sync::Arc;
 
-/// Rows that are read at once while the table is locked.
+/// Number of rows read at a time while the table is locked.
 const BATCH: usize = 8192;
 
 /// Fills and verifies target fragments.
@@ -27,7 +27,8 @@ pub(crate) struct TargetFiller<'a> {
 }
 
 impl TargetFiller<'_> {
-    /// Locks rows of a source, and gives them to their heirs. The answer is the keys of those that others hold, unless these are waited for.
+    /// Locks rows of a source fragment and copies them to their targets. Returns the keys that were skipped because
+    /// other transactions have locked them.
     pub(crate) async fn bequeath(
         &self,
         table: &Arc<Table>,
@@ -43,7 +44,7 @@ impl TargetFiller<'_> {
             match (locked.locked, locked.row) {
                 (false, _) => held.push(key),
                 (true, Some(row)) => changes[heir_of(table, &row)?].push(RowChange::Insert(row)),
-                // Whoever has taken it away has told the heirs.
+                // The transaction that deleted the row has also written to the targets.
                 (true, None) => {}
             }
         }
@@ -51,13 +52,14 @@ impl TargetFiller<'_> {
         Ok(held)
     }
 
-    /// Gives a table's empty heirs all rows. The caller has locked it exclusively, and has filled the heirs of its parent.
+    /// Copies all rows of a table to its empty target fragments. The caller must have locked the table exclusively and
+    /// filled the targets of its parent.
     pub(crate) async fn fill_heirs(&self, table: &Arc<Table>) -> Result<()> {
         if let Some(replicator) = self.node.replicator.as_ref().filter(|_| table.leaderless().is_some()) {
             replicator.pass_on_requests(table).await?;
         }
-        // The replicas of a leaderless table are identical by now, so each heir begins with rows without versions.
-        // Its replicas enter these base rows in their clocks after the switch.
+        // The replicas of a leaderless table have converged by now, so each target starts with unversioned rows. Its
+        // replicas add these base rows to their clocks after the switch.
         let plain = table.leaderless().map(|_| Arc::new(Table { replication: Replication::All, ..(**table).clone() }));
         let table = plain.as_ref().unwrap_or(table);
         for at in table.sources() {
@@ -90,7 +92,7 @@ impl TargetFiller<'_> {
         Ok(())
     }
 
-    /// The heir of a row, also of one that lies with its parent's.
+    /// Returns the target fragment for a row, looking up its parent row if necessary.
     async fn find_heir(&self, table: &Table, row: &[Value]) -> Result<usize> {
         if !matches!(table.fragmentation, Fragmentation::Derived { direct: false, .. }) {
             return heir_of(table, row);
@@ -108,7 +110,8 @@ impl TargetFiller<'_> {
         Err(repartition::misplaced(table))
     }
 
-    /// Makes sure that all copies of the heirs together have what the sources have, in snapshots that go together: digests add up. Locks nothing.
+    /// Checks, in consistent snapshots, that the replicas of each target agree and that the targets' digests add up to
+    /// those of the sources. Takes no locks.
     pub(crate) async fn check_heirs(&self, table: &Arc<Table>) -> Result<()> {
         let sources =
             table.sources().into_iter().map(|at| route::first_replica(table, at)).collect::<Result<Vec<_>>>()?;
@@ -129,10 +132,10 @@ impl TargetFiller<'_> {
         if agree && left == inherited {
             return Ok(());
         }
-        let message = format!("the new fragments of table \"{}\" do not have the rows of the old ones", table.name);
+        let message = format!("the new fragments of table \"{}\" do not match the old ones", table.name);
         Err(Error::new(ErrorKind::DataCorrupted, message)
-            .detail(format!("The old ones have {} rows, the new ones {}.", left.rows, inherited.rows))
-            .hint("Somebody has written to them without Atoll. The old ones serve as before.")
+            .detail(format!("The old fragments have {} rows, and the new ones have {}.", left.rows, inherited.rows))
+            .hint("The fragments were modified outside Atoll. The old fragments remain in service.")
             .table(&table.name))
     }
 

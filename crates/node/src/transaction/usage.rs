@@ -85,14 +85,15 @@ impl Usage<'_> {
         }
     }
 
-    /// Whether a commit was made is not always known: of what it would have changed, no version is known any more then.
+    /// Handles an unknown commit outcome by leaving the written fragments without a version permanently.
     pub(super) fn settled<T>(&self, outcome: &Result<T>) {
         if outcome.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate) {
             self.usage_log.changing.lock().clear();
         }
     }
 
-    /// The transaction is about to change a fragment. Of those at databases that is counted here.
+    /// Records that the transaction is about to write to a fragment. Writes to external databases are tracked for
+    /// fragment versions.
     pub(super) fn changes(&self, fragment: &Fragment) {
         fragment.replicas.iter().chain(fragment.joining.keys()).for_each(|site| self.uses(fragment.id, *site, true));
         if self.node.coordinator.is_alone() || self.node.role.term.is_some() {

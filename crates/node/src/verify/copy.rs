@@ -1,17 +1,18 @@
-//! A copy that is looked at, in a branch that serves others as well.
+//! A replica under verification, in a branch that it shares with other replicas.
 //!
-//! Invariant: a step that fails leaves the branch as it was before the first one, with the same snapshot, so that others can go on.
+//! Invariant: a failed step rolls the branch back to its initial savepoint and keeps its snapshot, so that other checks
+//! can continue.
 
 use atoll_model::{Error, Result};
 use atoll_ports::site::{Branch, Replica};
 use std::future::Future;
 use std::sync::Arc;
 
-/// A branch with its snapshot taken.
+/// A branch whose snapshot has been taken.
 #[derive(Clone)]
 pub(super) struct Open {
     pub(super) branch: Arc<dyn Branch>,
-    /// What to return to.
+    /// The savepoint to roll back to after an error.
     mark: u64,
 }
 
@@ -21,10 +22,10 @@ impl Open {
     }
 }
 
-/// A copy.
+/// Identifies a replica by fragment and site.
 pub(super) struct Copy {
     pub(super) replica: Replica,
-    /// The site's name, and the fragment's.
+    /// The name of the site.
     pub(super) site: String,
     pub(super) fragment: String,
     pub(super) branch: Arc<dyn Branch>,
@@ -36,7 +37,7 @@ impl Copy {
         Copy { replica, site, fragment, branch: open.branch, mark: open.mark }
     }
 
-    /// Takes a step.
+    /// Runs a step, and rolls back to the savepoint if it fails.
     pub(super) async fn tried<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
         let outcome = step.await;
         if outcome.is_err() {
@@ -46,7 +47,7 @@ impl Copy {
     }
 }
 
-/// An error in one line.
+/// Formats an error and its detail as one line.
 pub(super) fn told(error: &Error) -> String {
     match error.detail_text() {
         Some(detail) => format!("{}: {detail}", error.message()),

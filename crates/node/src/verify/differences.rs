@@ -1,10 +1,12 @@
-//! Which rows two copies of a fragment do not have in common.
+//! Finds the rows in which two replicas of a fragment differ.
 //!
-//! Where the digests of a range of keys differ, it is split at keys that the fuller copy has, and those of the parts are compared, and so on
-//! until a range is small, or until most of its parts differ; there, the rows themselves are read, in the order of their keys, and matched.
+//! If the digests of a key range differ, the range is split at keys of the larger replica and the digests of the parts
+//! are compared. This repeats until a range is small or most of its parts differ. The rows of that range are then read
+//! in key order and merged.
 //!
-//! Invariants: rows are only said to be missing or more when both copies were read in the same order, which is checked as they come;
-//! memory holds a batch of each copy and the bounds of [`PARTS`] ranges for each level of splitting.
+//! Invariants: rows are reported as missing or extra only if both replicas were read in the same order, which is
+//! checked during the scan. Memory holds one batch per replica, and the bounds of [`FANOUT`] ranges per level of
+//! splitting.
 
 use super::copy::Copy;
 use crate::rows;
@@ -18,20 +20,20 @@ use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 
-/// A range of so many rows is read.
+/// Maximum number of rows in a range that is compared row by row without further splitting.
 const LEAF: u64 = 2000;
 
-/// Parts that a range is split into.
+/// Number of parts into which a range is split.
 const PARTS: u64 = 64;
 
-/// Keys that are remembered of each kind.
+/// Number of example keys retained for each kind of difference.
 const MAX_KEYS: usize = 5;
 
-/// Rows of one kind.
+/// The rows with one kind of difference.
 #[derive(Default)]
 pub(super) struct Tally {
     pub(super) rows: u64,
-    /// The keys of the first few.
+    /// The keys of the first few rows.
     pub(super) keys: Vec<Vec<Value>>,
 }
 
@@ -44,28 +46,28 @@ impl Tally {
     }
 }
 
-/// How a copy differs from another, the reference.
+/// The differences between a replica and the reference replica.
 #[derive(Default)]
 pub(super) struct Differences {
     /// Rows that only the reference has.
     pub(super) missing: Tally,
-    /// Rows that only the copy has.
+    /// Rows that only the compared replica has.
     pub(super) extra: Tally,
     /// Rows that both have, with different values.
     pub(super) different: Tally,
-    /// Positions of the columns in which those differ.
+    /// Positions of the columns in which those rows differ.
     pub(super) columns: BTreeSet<usize>,
-    /// Keys have no common order, so rows were not looked at.
+    /// True if sites may sort the key differently, so that rows were not compared.
     pub(super) is_unordered: bool,
 }
 
-/// A copy could not be read.
+/// An error from reading a replica.
 pub(super) struct Failed<'c> {
     pub(super) at: &'c Copy,
     pub(super) error: Error,
 }
 
-/// Compares a copy with a reference; their digests as a whole are known.
+/// Compares a replica with the reference, given the digests of both.
 pub(super) async fn differences<'c>(
     reference: &'c Copy,
     copy: &'c Copy,
@@ -78,7 +80,7 @@ pub(super) async fn differences<'c>(
         return Ok(found);
     }
     let pair = Pair { reference, copy, key };
-    // The last is the next, so keys come in their order.
+    // Ranges are pushed in reverse, so that keys are visited in order.
     let mut waiting = vec![(KeyRange::ALL, digests)];
     while let Some((range, digests)) = waiting.pop() {
         let most = fuller(digests);
@@ -96,7 +98,7 @@ pub(super) async fn differences<'c>(
                 differing.push((part, digests));
             }
         }
-        // Keys that somebody has let be NULL, or come twice, are in no part or make one that is no smaller.
+        // NULL or duplicate keys, written outside Atoll, belong to no part or produce a part that is no smaller.
         let is_split = sum == digests && differing.iter().all(|(_, digests)| fuller(*digests) < most);
         if is_split && differing.len() * 2 <= count {
             waiting.extend(differing.into_iter().rev());
@@ -115,7 +117,7 @@ async fn digest<'c>(at: &'c Copy, range: &KeyRange) -> Result<Digest, Failed<'c>
     at.tried(at.branch.digest(&at.replica, range)).await.map_err(|error| Failed { at, error })
 }
 
-/// Two copies that are compared.
+/// Two replicas under comparison.
 struct Pair<'c> {
     reference: &'c Copy,
     copy: &'c Copy,
@@ -128,7 +130,7 @@ impl<'c> Pair<'c> {
         Ok([ours?, theirs?])
     }
 
-    /// Splits a range into parts with about as many rows each of the copy that has more.
+    /// Splits a range into parts with about equal numbers of rows in the larger replica.
     async fn split(&self, range: &KeyRange, digests: [Digest; 2]) -> Result<Vec<KeyRange>, Failed<'c>> {
         let at = if digests[0].rows >= digests[1].rows { self.reference } else { self.copy };
         let bounds = at.tried(self.bounds(at, range, fuller(digests).div_ceil(PARTS))).await;
@@ -143,7 +145,7 @@ impl<'c> Pair<'c> {
         Ok(parts)
     }
 
-    /// Every n-th key of a range, each of them once.
+    /// Returns every `step`-th key of a range, without duplicates.
     async fn bounds(&self, at: &Copy, range: &KeyRange, step: u64) -> Result<Vec<Vec<Value>>> {
         let request = ScanRequest { columns: self.key.clone(), ..whole_rows(&at.replica, range) };
         let mut batches = at.branch.scan(&at.replica, request)?;
@@ -165,7 +167,7 @@ impl<'c> Pair<'c> {
         Ok(bounds)
     }
 
-    /// Reads a range of both copies and matches the rows by their keys.
+    /// Reads a range from both replicas and matches the rows by key.
     async fn match_rows(&self, range: &KeyRange, found: &mut Differences) -> Result<(), Failed<'c>> {
         let mut ours = Rows::of(self.reference, range, &self.key)?;
         let mut theirs = Rows::of(self.copy, range, &self.key)?;
@@ -192,7 +194,7 @@ impl<'c> Pair<'c> {
         }
     }
 
-    /// Looks for columns in which two rows of one key differ, by the texts of which digests are made.
+    /// Records the columns in which two rows with the same key differ. Compares the canonical text that digests use.
     fn match_values(&self, a: &Keyed, b: &Keyed, found: &mut Differences) {
         let columns = &self.reference.replica.table.columns;
         let text = |at: usize, value: &Value| {
@@ -215,7 +217,7 @@ struct Keyed {
     row: Row,
 }
 
-/// The rows of a range of a copy, one after the other.
+/// Iterates over the rows of a replica in a key range.
 struct Rows<'c> {
     at: &'c Copy,
     key: Vec<usize>,
@@ -245,15 +247,15 @@ impl<'c> Rows<'c> {
         let Some(row) = self.waiting.pop_front() else { return Ok(None) };
         let key: Vec<Value> = self.key.iter().map(|at| row[*at].clone()).collect();
         if self.last.as_ref().is_some_and(|last| compare(last, &key).is_gt()) {
-            return Err(Error::new(ErrorKind::DataCorrupted, "rows came in another order than that of their keys")
-                .hint("Is an index damaged there?"));
+            return Err(Error::new(ErrorKind::DataCorrupted, "rows were not returned in key order")
+                .hint("An index on the site may be corrupt."));
         }
         self.last = Some(key.clone());
         Ok(Some(Keyed { key, row }))
     }
 }
 
-/// By the order of keys. Where somebody has taken the constraints away, there may be NULLs, which come last.
+/// Compares keys. NULLs, which can occur if constraints were dropped outside Atoll, sort last.
 fn compare(a: &[Value], b: &[Value]) -> Ordering {
     let each = a.iter().zip(b).map(|(a, b)| match (a.is_null(), b.is_null()) {
         (false, false) => a.compare(b).unwrap_or(Ordering::Equal),

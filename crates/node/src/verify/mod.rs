@@ -1,11 +1,11 @@
-//! VERIFY: whether what lies at the sites is what the catalog says, and whether copies agree.
+//! VERIFY: checks that the data on the sites matches the catalog, and that replicas agree.
 //!
-//! Each table is looked at in a read-only transaction of its own, whose snapshots of all participants fit each other, so what others commit
-//! meanwhile is seen at all copies or at none. Until it ends, the definition of the table (and of the one whose rows decide where its rows
-//! lie) cannot change, so neither can what Atoll has declared at the sites.
+//! Each table is checked in its own read-only transaction with consistent snapshots of all participants, so a
+//! concurrent commit is visible on all replicas or on none. The transaction locks the definition of the table, and of
+//! the parent that determines its placement, so the tables that Atoll has created on the sites cannot change either.
 //!
-//! Invariants: what cannot be looked at is a finding and keeps nothing else from being looked at; memory is bounded by the number
-//! of fragments, not of rows.
+//! Invariants: anything that cannot be read is reported as a finding and does not stop the other checks. Memory use is
+//! bounded by the number of fragments, not of rows.
 
 mod copy;
 mod differences;
@@ -32,13 +32,13 @@ use orphans::Suspects;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How often a table is begun anew because its definition has changed, or a site went down while snapshots were opened.
+/// Maximum number of attempts per table, if its definition changes or a site fails while snapshots are opened.
 const ATTEMPTS: u32 = 5;
 
-/// Characters of a key that are shown.
+/// Maximum number of characters shown of a key.
 const MAX_SHOWN: usize = 200;
 
-/// Looks at these tables, or at all.
+/// Verifies the given tables, or all tables if `None`.
 pub(crate) fn verify(node: Arc<NodeContext>, tables: Option<Vec<String>>) -> BoxStream<'static, Result<Verified>> {
     stream::once(begin(node, tables)).try_flatten().boxed()
 }
@@ -87,21 +87,21 @@ async fn verify_table(node: Arc<NodeContext>, name: String, is_named: bool) -> R
     }
 }
 
-/// A table that is being looked at.
+/// The verification of one table.
 struct Verifier<'t> {
     txn: &'t Txn,
     table: Arc<Table>,
-    /// The table whose rows decide where this one's lie.
+    /// The parent table whose rows determine the placement of this table's rows.
     parent: Option<Arc<Table>>,
     open: BTreeMap<ParticipantId, Open>,
-    /// Participants that cannot be reached.
+    /// Unreachable participants.
     down: BTreeMap<ParticipantId, Error>,
     findings: Vec<Finding>,
     summary: Summary,
 }
 
 impl<'t> Verifier<'t> {
-    /// Keeps the definitions from changing, and opens snapshots that fit each other at all sites that can be reached.
+    /// Locks the definitions and opens consistent snapshots on all reachable sites.
     async fn begin(txn: &'t Txn, table: Arc<Table>) -> Result<Self> {
         let parent = match &table.fragmentation {
             Fragmentation::Derived { parent, direct: false, .. } => txn.catalog().tables.get(parent).cloned(),
@@ -110,7 +110,7 @@ impl<'t> Verifier<'t> {
         for held in [Some(&table), parent.as_ref()].into_iter().flatten() {
             txn.lock_table(held, TableLock::Write).await?;
         }
-        // Copies of a leaderless table are the same only at equal clocks.
+        // Replicas of a leaderless table are equal only when their clocks are.
         txn.replica_sync().settle(&table, None).await?;
         let mut sites: BTreeMap<ParticipantId, SiteId> = BTreeMap::new();
         for fragment in table.fragments.iter().chain(parent.iter().flat_map(|parent| &parent.fragments)) {
@@ -159,8 +159,9 @@ impl<'t> Verifier<'t> {
         self.findings.into_iter().map(Verified::Finding).chain([Verified::Table(self.summary)]).collect()
     }
 
-    /// Counts the members that a replica group compared in [`Verifier::look_at`], each with the leader's rows.
-    /// `is_compared`: the leader's rows are counted anyway, by the comparison with the fragment's other copies.
+    /// Adds the members that a replica group compared in [`Verifier::check_replica`] to the summary, each with the
+    /// leader's row count. `is_compared` is true if the comparison with the fragment's other replicas already counts
+    /// the leader's rows.
     async fn count_members(&mut self, copy: &Copy, is_compared: bool) {
         let catalog = self.txn.catalog();
         let is_about_copy =
@@ -182,7 +183,7 @@ impl<'t> Verifier<'t> {
         }
     }
 
-    /// The copies of a fragment that can be reached.
+    /// Returns the reachable replicas of a fragment, and reports the others.
     fn copies(&mut self, at: usize) -> Vec<Copy> {
         let fragment = self.table.fragments[at].clone();
         let mut copies = vec![];
@@ -209,7 +210,7 @@ impl<'t> Verifier<'t> {
         copies
     }
 
-    /// Looks at a copy by itself; false: its rows cannot be read.
+    /// Checks a single replica for drift and misplaced rows. Returns false if its rows cannot be read.
     async fn look_at(&mut self, copy: &Copy, at: usize) -> bool {
         let drift = match copy.tried(copy.branch.drift(&copy.replica)).await {
             Ok(drift) => drift,
@@ -238,7 +239,7 @@ impl<'t> Verifier<'t> {
                 let key = Tally { rows: some.rows, keys: vec![some.key] };
                 let detail = match some.rows {
                     1 => format!("does not belong to the fragment: {place}"),
-                    _ => format!("do not belong to the fragment: {place}, for one"),
+                    _ => format!("do not belong to the fragment, for example: {place}"),
                 };
                 self.found_rows(copy, FindingKind::Misplaced, &key, detail);
                 true
@@ -247,7 +248,8 @@ impl<'t> Verifier<'t> {
         }
     }
 
-    /// The copy of the parent's fragment that decides which rows belong to a copy: one at the same site, as both lie together.
+    /// Returns the replica of the parent fragment that determines which rows belong to a replica. Prefers the one on
+    /// the same site.
     fn parent_of(&self, copy: &Copy, at: usize) -> Result<Option<Parent>> {
         let (Some(parent), FragmentBounds::Derived(id)) = (&self.parent, &self.table.fragments[at].bounds) else {
             return Ok(None);
@@ -265,7 +267,7 @@ impl<'t> Verifier<'t> {
         Err(missing())
     }
 
-    /// Compares the copies of a fragment with the one that most of them are like.
+    /// Compares the replicas of a fragment with one that has the most common content.
     async fn compare(&mut self, copies: Vec<Copy>) {
         let all = KeyRange::ALL;
         let asked: Vec<_> =
@@ -286,9 +288,9 @@ impl<'t> Verifier<'t> {
                     done.push(copy.replica.site);
                     let votes = match known.len() {
                         ..=2 => String::new(),
-                        count => format!(", which {alike} of {count} copies are like"),
+                        count => format!(", which matches {alike} of {count} replicas"),
                     };
-                    self.tell(copy, &found, &format!("the copy at site \"{}\"{votes}", reference.site));
+                    self.tell(copy, &found, &format!("the replica on site \"{}\"{votes}", reference.site));
                 }
                 Err(failed) => {
                     self.unread(failed.at, &failed.error);
@@ -302,18 +304,19 @@ impl<'t> Verifier<'t> {
         }
     }
 
-    /// Reports how a copy differs from another.
+    /// Reports how a replica differs from another.
     fn tell(&mut self, copy: &Copy, found: &Differences, other: &str) {
         let Differences { missing, extra, different, columns, is_unordered } = found;
         if *is_unordered {
             let detail = format!(
-                "its checksum is not that of {other}; which rows differ was not looked for, as their keys have no order that is the same everywhere"
+                "its checksum differs from that of {other}; the differing rows were not identified, because sites may sort \
+the key differently"
             );
             self.found(copy, FindingKind::Different, None, None, detail);
             return;
         }
         if missing.rows + extra.rows + different.rows == 0 {
-            let detail = format!("its checksum is not that of {other}, though all rows read the same");
+            let detail = format!("its checksum differs from that of {other}, although all rows compare equal");
             self.found(copy, FindingKind::Different, None, Some(0), detail);
         }
         if missing.rows > 0 {
@@ -324,7 +327,7 @@ impl<'t> Verifier<'t> {
         }
         if different.rows > 0 {
             let columns: Vec<&str> = columns.iter().map(|at| self.table.columns[*at].name.as_str()).collect();
-            let detail = format!("{} otherwise in {other}", columns.join(", "));
+            let detail = format!("{} different in {other}", columns.join(", "));
             self.found_rows(copy, FindingKind::Different, different, detail);
         }
     }
@@ -339,7 +342,7 @@ impl<'t> Verifier<'t> {
         self.found(copy, kind, Some(keys.join(" ")), Some(tally.rows), detail);
     }
 
-    /// Reports a copy that could not be read; its rows are not to be compared.
+    /// Reports a replica that could not be read. Returns false, so that its rows are not compared.
     fn failed(&mut self, copy: &Copy, error: &Error) -> bool {
         let kind = match error.kind() {
             ErrorKind::SiteUnavailable => FindingKind::Unavailable,
@@ -349,7 +352,7 @@ impl<'t> Verifier<'t> {
         false
     }
 
-    /// The same for one that had been counted as looked at.
+    /// Reports an unreadable replica that was already counted as checked.
     fn unread(&mut self, copy: &Copy, error: &Error) {
         self.failed(copy, error);
         self.summary.copies -= 1;
@@ -368,7 +371,7 @@ impl<'t> Verifier<'t> {
     }
 }
 
-/// The first of the copies whose digest most others have, and how many there are of these.
+/// Returns the first replica with the most common digest, that digest, and the number of replicas that have it.
 fn commonest<'c>(known: &[(&'c Copy, Digest)]) -> Option<(&'c Copy, Digest, usize)> {
     let count = |digest: &Digest| known.iter().filter(|(_, d)| d == digest).count();
     let mut best: Option<(&Copy, Digest, usize)> = None;
@@ -388,7 +391,7 @@ fn shortened(text: String) -> String {
     }
 }
 
-/// Whether a participant answers.
+/// Checks that a participant is reachable.
 async fn reach(node: &NodeContext, participant: ParticipantId, site: SiteId) -> Result<()> {
     if node.coordinator.is_home(participant) {
         return Ok(());

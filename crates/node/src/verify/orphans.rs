@@ -1,7 +1,8 @@
-//! Prepared transactions that nobody is going to end.
+//! Finds orphaned prepared transactions, which no coordinator will resolve.
 //!
-//! Invariant: one is only said to be orphaned if it was there, without anybody who would end it, twice, and some time apart: what a
-//! coordinator that lives is ending just now, be it one of another cluster that uses the same database, is gone by then.
+//! Invariant: a transaction is reported as orphaned only if it has no known decision in two listings taken some time
+//! apart. A transaction that a live coordinator is finishing, even one of another cluster that shares the database, is
+//! gone by the second listing.
 
 use crate::context::NodeContext;
 use atoll_ports::cluster::InDoubt;
@@ -11,13 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time between the two looks at least.
+/// Minimum time between the two listings.
 const APART: Duration = Duration::from_secs(1);
 
-/// What was there at the first look.
+/// The candidates from the first listing.
 pub(super) struct Suspects {
     node: Arc<NodeContext>,
-    /// The sites that are looked at; `None`: all.
+    /// The sites to check, or `None` for all.
     scope: Option<BTreeSet<String>>,
     seen: Instant,
     names: BTreeSet<(String, String)>,
@@ -37,7 +38,7 @@ impl Suspects {
         all
     }
 
-    /// Those that are still there.
+    /// Takes the second listing and reports the candidates that remain.
     pub(super) async fn left(self) -> Vec<Verified> {
         if !self.names.is_empty() {
             tokio::time::sleep_until(self.seen + APART).await;
@@ -56,7 +57,7 @@ impl Suspects {
     }
 }
 
-/// Site and name of one that nobody is going to end.
+/// Returns the site and name of a prepared branch that has no known decision.
 fn name(branch: &InDoubt) -> Option<(String, String)> {
     let prepared = branch.branch.as_ref().filter(|_| branch.decision.is_none())?;
     Some((branch.site.clone(), prepared.name.to_string()))
@@ -66,15 +67,16 @@ fn orphaned((site, gid): (String, String), branch: &InDoubt) -> Finding {
     let owner = branch.owner.unwrap_or("unknown");
     let detail = match &branch.transaction {
         Some(transaction) => format!(
-            "prepared by {owner}, and nobody here knows its decision; atoll.resolve_transaction('{transaction}', …) ends it"
+            "prepared by {owner}, and its decision is unknown; use atoll.resolve_transaction('{transaction}', …) to \
+resolve it"
         ),
-        None => "prepared under a name that no Atoll gives; end it at the site".to_owned(),
+        None => "prepared under a name that Atoll does not generate; resolve it on the site".to_owned(),
     };
     let (kind, object) = (FindingKind::Orphaned, Some(gid));
     Finding { table: None, fragment: None, site, kind, object, rows: None, detail }
 }
 
 fn unlisted(site: String, problem: &str) -> Finding {
-    let detail = format!("its prepared transactions cannot be listed: {problem}");
+    let detail = format!("could not list its prepared transactions: {problem}");
     Finding { table: None, fragment: None, site, kind: FindingKind::Unavailable, object: None, rows: None, detail }
 }

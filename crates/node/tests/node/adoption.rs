@@ -1,4 +1,4 @@
-//! Tables that sites had before Atoll: adopted as copies of fragments, looked through, used, emptied, and left where they are.
+//! Adoption of existing tables as fragment replicas: validation, use, truncation, and their survival after DROP.
 
 use crate::rig::*;
 use crate::world::{self, by_list, copies, insert, int, list_fragment, references, short, table, text};
@@ -18,7 +18,7 @@ fn number(rig: &Rig, at: usize, sql: &str) -> TestResult<i64> {
 
 fn refused(rig: &Rig, command: CatalogCommand) -> TestResult<(ErrorKind, String, String)> {
     match rig.ddl(command) {
-        Ok(()) => Err("it was taken".into()),
+        Ok(()) => Err("the command was accepted".into()),
         Err(error) => {
             let error = error.downcast::<Error>()?;
             Ok((error.kind(), error.message().to_owned(), error.detail_text().unwrap_or_default().to_owned()))
@@ -45,7 +45,7 @@ fn create(table: NewTable) -> CatalogCommand {
     CatalogCommand::CreateTable(Box::new(table))
 }
 
-/// The site takes no prepared transactions, and needs none for being looked at.
+/// Adoption works on a site with prepared transactions disabled, because validation needs none.
 #[test]
 fn a_table_becomes_a_fragment_and_stays_the_sites_own() -> TestResult {
     let mut rig = Rig::with(&["max_prepared_transactions=0"], &["max_prepared_transactions=0"])?;
@@ -62,7 +62,7 @@ fn a_table_becomes_a_fragment_and_stays_the_sites_own() -> TestResult {
         0
     );
     let again = refused(&rig, adopt("users_again", list(&["x"]), "pa", "users"))?;
-    assert_eq!((again.0, again.1.contains("adopted already, by \"users_hk\"")), (ErrorKind::DuplicateTable, true));
+    assert_eq!((again.0, again.1.contains("already adopted by \"users_hk\"")), (ErrorKind::DuplicateTable, true));
 
     let node = rig.node().clone();
     rig.run().block_on(async {
@@ -79,7 +79,8 @@ fn a_table_becomes_a_fragment_and_stays_the_sites_own() -> TestResult {
     assert_eq!(number(&rig, 0, "SELECT count(*) FROM users WHERE uid = 'new' AND n IS NULL")?, 1);
     drop(node);
     rig.restart()?;
-    rig.ddl(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }).expect_err("not alone");
+    rig.ddl(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false })
+        .expect_err("TRUNCATE needs a prepared transaction on the site");
     rig.ddl(CatalogCommand::DropTable { name: "users".into(), cascade: false })?;
     std::thread::sleep(std::time::Duration::from_millis(1500));
     assert_eq!(number(&rig, 0, "SELECT count(*) FROM users")?, 1001);
@@ -126,16 +127,19 @@ fn rows_that_are_not_the_fragments_are_refused() -> TestResult {
     let (kind, message, detail) = refused(&rig, adopt("users_hk", list(&["hk", "HK"]), "pa", "users"))?;
     assert_eq!(kind, ErrorKind::CheckViolation);
     assert_eq!(message, "3 rows of the adopted table do not belong to fragment \"users_hk\"");
-    assert!(detail.starts_with("One has the key (uid)=(u1") && detail.ends_with(", and (region)=(bj)."), "{detail}");
+    assert!(
+        detail.starts_with("One such row has key (uid)=(u1") && detail.ends_with(" and (region)=(bj)."),
+        "{detail}"
+    );
     assert!(rig.node().catalog().fragment("users_hk").is_none());
 
-    // What is left over by another fragment.
+    // Adopting as the default fragment rejects rows that belong to another fragment.
     rig.ddl(list_fragment("users", "users_bj", &["bj"], "home"))?;
     let (_, message, _) = refused(&rig, adopt("users_rest", FragmentBounds::Default, "pa", "users"))?;
     assert_eq!(message, "3 rows of the adopted table do not belong to fragment \"users_rest\"");
     at_site(&rig, 0, "DELETE FROM users WHERE region = 'bj'")?;
     rig.ddl(adopt("users_rest", FragmentBounds::Default, "pa", "users"))?;
-    // And then another one may not claim its rows.
+    // A new fragment cannot cover rows of the adopted default fragment.
     let (kind, ..) = refused(&rig, list_fragment("users", "users_hk", &["hk"], "home"))?;
     assert_eq!(kind, ErrorKind::CheckViolation);
     Ok(())
@@ -156,7 +160,7 @@ fn ranges_and_hashes() -> TestResult {
     rig.ddl(create(visits.clone()))?;
     let bound = |a: i32, b: &str| vec![RangeBound::Value(int(a)), RangeBound::Value(text(b))];
     let range = |from, to| FragmentBounds::Range { from, to };
-    // Rows (0, a) to (1, b) are below, from (9, j) on above.
+    // Rows (0, a) to (1, b) are below the range, and (9, j) is above it.
     let (_, message, _) = refused(&rig, adopt("v", range(bound(1, "c"), bound(9, "j")), "pa", "visits"))?;
     assert_eq!(message, "13 rows of the adopted table do not belong to fragment \"v\"");
     let open = vec![RangeBound::Value(int(9)), RangeBound::Max];
@@ -191,7 +195,7 @@ fn unique_values_are_in_one_fragment() -> TestResult {
     rig.ddl(adopt("users_a", list(&["hk"]), "pa", "users"))?;
     let (kind, _, detail) = refused(&rig, adopt("users_b", list(&["b"]), "pb", "users"))?;
     assert_eq!(kind, ErrorKind::UniqueViolation);
-    assert_eq!(detail, "Key (uid)=(u777) is in fragment \"users_a\" already.");
+    assert_eq!(detail, "Key (uid)=(u777) already exists in fragment \"users_a\".");
     at_site(&rig, 1, "DELETE FROM users WHERE uid = 'u777'")?;
     rig.ddl(adopt("users_b", list(&["b"]), "pb", "users"))
 }
@@ -228,22 +232,30 @@ fn whole_tables_and_what_is_refused() -> TestResult {
         atoll_model::ReferentialAction::NoAction,
     );
     for (table, kind, says) in [
-        (whole("t", "home", "users"), ErrorKind::InvalidParameterValue, "Atoll's own"),
+        (whole("t", "home", "users"), ErrorKind::InvalidParameterValue, "from embedded site"),
         (whole("t", "pa", "nothing"), ErrorKind::DatatypeMismatch, "There is no such table."),
-        (whole("t", "pa", "shown"), ErrorKind::WrongObjectType, "It is no table that lasts."),
+        (
+            whole("t", "pa", "shown"),
+            ErrorKind::WrongObjectType,
+            "Only ordinary and partitioned tables that are not temporary can be adopted.",
+        ),
         (whole("t", "pa", "loose"), ErrorKind::DatatypeMismatch, "Its column \"region\" may be NULL."),
         (
             whole("t", "pa", "made"),
             ErrorKind::DatatypeMismatch,
-            "Its column \"n\" takes no values: the site generates them.",
+            "Its column \"n\" is generated by the site and cannot be written.",
         ),
         (
             whole("t", "pa", "blinded"),
             ErrorKind::DatatypeMismatch,
-            "Its column \"uid\" has a collation that takes different texts for equal.",
+            "Its column \"uid\" has a nondeterministic collation.",
         ),
-        (whole("t", "pa", "atoll.f1"), ErrorKind::WrongObjectType, "Its schema is where Atoll keeps its own copies."),
-        (keyless, ErrorKind::InvalidTableDefinition, "needs a primary key"),
+        (
+            whole("t", "pa", "atoll.f1"),
+            ErrorKind::WrongObjectType,
+            "Its schema is reserved for the tables that Atoll creates.",
+        ),
+        (keyless, ErrorKind::InvalidTableDefinition, "must have a primary key"),
         (children, ErrorKind::NotSupported, "has foreign keys"),
     ] {
         let (got, message, detail) = refused(&rig, create(table))?;
@@ -267,7 +279,7 @@ fn tables_of_mariadb_are_adopted() -> TestResult {
     let mut new = by_list(table("users", "uid varchar(20) key, region varchar(20), n int"), "region");
     new.sites = vec!["home".into()];
     rig.ddl(create(new))?;
-    // The site cannot tell, as it may compare texts otherwise, so that each row is looked at.
+    // The site may compare text differently, so each row is checked individually.
     let (kind, message, _) = refused(&rig, adopt("users_hk", list(&["hk"]), "pa", "users"))?;
     assert_eq!(kind, ErrorKind::CheckViolation);
     assert_eq!(message, "4 rows of the adopted table do not belong to fragment \"users_hk\"");
@@ -294,7 +306,7 @@ fn tables_of_mariadb_are_adopted() -> TestResult {
     assert_eq!(number(&rig, 0, "SELECT COUNT(*) FROM users")?, 0);
     rig.ddl(CatalogCommand::DropTable { name: "users".into(), cascade: false })?;
 
-    // Numbers it compares as Atoll does.
+    // The site compares numbers as Atoll does, so it can check the bounds itself.
     let mut visits = table("users", "a int key, b int");
     visits.sites = vec!["home".into()];
     visits.fragmentation = atoll_model::NewFragmentation::Range(vec!["a".into()]);
@@ -305,7 +317,7 @@ fn tables_of_mariadb_are_adopted() -> TestResult {
     };
     let (_, message, detail) = refused(&rig, adopt("v", range(10, 97), "pa", "visits"))?;
     assert_eq!(message, "13 rows of the adopted table do not belong to fragment \"v\"");
-    assert!(detail.starts_with("One has the key (a)="), "{detail}");
+    assert!(detail.starts_with("One such row has key (a)="), "{detail}");
     for own in ["shown", "atoll_parts"] {
         assert_eq!(refused(&rig, adopt("v", range(0, 100), "pa", own))?.0, ErrorKind::WrongObjectType, "{own}");
     }

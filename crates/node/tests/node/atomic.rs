@@ -1,4 +1,4 @@
-//! Transactions over an embedded site and two servers of other engines: all or nothing, whatever dies.
+//! Atomicity of transactions across an embedded site and two external databases, under crashes.
 
 use crate::rig::*;
 use crate::world::{self, list_fragment, short};
@@ -12,9 +12,9 @@ over_engines!(
     a_crash_at_any_step_between_servers,
     a_crash_at_any_step_with_three_participants,
     a_server_dies_at_any_step,
-    a_decided_commit_is_answered_while_a_site_is_down,
-    names_of_others_are_left_alone,
-    a_site_that_is_new_is_committed_first,
+    acknowledges_decided_commit_while_site_is_down,
+    recovery_ignores_foreign_prepared_transactions,
+    rejects_write_to_uncommitted_site,
 );
 
 const TOTAL: i32 = 3 * EACH;
@@ -32,7 +32,7 @@ fn a_commit_reaches_all_participants_or_none(engines: [Engine; 2]) -> TestResult
         let txn = node.begin(short());
         transfer(&*txn, &[(0, -500), (2, 500)]).await?;
         txn.rollback();
-        // A savepoint takes back what came after it, everywhere.
+        // A rollback to a savepoint undoes later writes on all participants.
         let txn = node.begin(short());
         transfer(&*txn, &[(0, -5), (2, 5)]).await?;
         let mark = txn.savepoint();
@@ -46,7 +46,7 @@ fn a_commit_reaches_all_participants_or_none(engines: [Engine; 2]) -> TestResult
     Ok(())
 }
 
-/// The steps of a transfer without a crash, and then a crash at each of them.
+/// Crashes the node at each step of a transfer in turn, until the transfer completes without a crash.
 fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     rig.accounts()?;
@@ -67,7 +67,7 @@ fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> Te
             }
         })?;
         let steps = run.cut.steps();
-        // Now and then the process lives on for a while.
+        // The transfer may finish before it reaches the armed step.
         let whole = acknowledged && steps.len() <= step;
         rig.restart()?;
         rig.settle()?;
@@ -79,7 +79,7 @@ fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> Te
         assert!(moved == all || (!acknowledged && moved == nothing), "{moved:?} after {steps:?}");
         before = after;
         if whole {
-            // So many steps there are: prepare, decide, finish.
+            // Prepare, decide and finish take at least this many steps.
             assert!(step >= 6, "{steps:?}");
             return Ok(());
         }
@@ -99,7 +99,7 @@ fn a_crash_at_any_step_with_three_participants(engines: [Engine; 2]) -> TestResu
     crash_at_every_step(engines, &[(0, -10), (1, 3), (2, 7)])
 }
 
-/// A server dies at each step of a commit, and comes back.
+/// A server crashes at each step of a commit and is restarted.
 fn a_server_dies_at_any_step(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     rig.accounts()?;
@@ -137,8 +137,8 @@ fn a_server_dies_at_any_step(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-/// What is decided is answered as committed after the time-out, though a site is down, and nobody reads around it.
-fn a_decided_commit_is_answered_while_a_site_is_down(engines: [Engine; 2]) -> TestResult {
+/// A decided commit is acknowledged after the timeout although a site is down, and reads fail rather than miss it.
+fn acknowledges_decided_commit_while_site_is_down(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     rig.accounts()?;
     rig.timeout = Duration::from_secs(2);
@@ -164,8 +164,8 @@ fn a_decided_commit_is_answered_while_a_site_is_down(engines: [Engine; 2]) -> Te
     Ok(())
 }
 
-/// Recovery leaves alone what is not its own.
-fn names_of_others_are_left_alone(engines: [Engine; 2]) -> TestResult {
+/// Recovery ignores prepared transactions that are not its own.
+fn recovery_ignores_foreign_prepared_transactions(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     rig.accounts()?;
     let foreign = ["atoll_00000000deadbeef_1-1_7_3", "atoll_by_hand", "mine"];
@@ -173,7 +173,7 @@ fn names_of_others_are_left_alone(engines: [Engine; 2]) -> TestResult {
         rig.control.block_on(rig.databases[0].prepare_foreign(gid))?;
     }
     rig.restart()?;
-    assert_eq!(rig.balances()?, [EACH; 3], "the site was looked at by now");
+    assert_eq!(rig.balances()?, [EACH; 3], "recovery has scanned the site by now");
     assert_eq!(rig.control.block_on(rig.databases[0].all_prepared())?, 3);
     Ok(())
 }
@@ -182,12 +182,15 @@ fn names_of_others_are_left_alone(engines: [Engine; 2]) -> TestResult {
 fn a_server_without_prepared_transactions_says_what_to_set() -> TestResult {
     let rig = Rig::with(&["max_prepared_transactions=50"], &["max_prepared_transactions=0"])?;
     let refused = rig.accounts().err().and_then(|e| e.downcast::<atoll_model::Error>().ok());
-    let refused = refused.ok_or("no table can be made there together with its definition")?;
+    let refused = refused.ok_or("creating a fragment on a site without prepared transactions must fail")?;
     assert_eq!(refused.kind(), ErrorKind::NotInPrerequisiteState);
     assert!(refused.message().contains("\"pb\""), "{refused}");
     assert!(refused.hint_text().is_some_and(|hint| hint.contains("max_prepared_transactions")), "{refused:?}");
-    assert!(rig.node().catalog().table("accounts").is_some_and(|t| t.fragments.len() == 2), "the others were made");
-    // A transaction at the other sites, as ever.
+    assert!(
+        rig.node().catalog().table("accounts").is_some_and(|t| t.fragments.len() == 2),
+        "the other fragments were created"
+    );
+    // Transactions on the other sites still work.
     let node = rig.node();
     rig.run().block_on(async {
         let txn = node.begin(short());
@@ -198,7 +201,7 @@ fn a_server_without_prepared_transactions_says_what_to_set() -> TestResult {
     Ok(())
 }
 
-fn a_site_that_is_new_is_committed_first(engines: [Engine; 2]) -> TestResult {
+fn rejects_write_to_uncommitted_site(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     let url = rig.databases[0].url();
     let node = rig.node();

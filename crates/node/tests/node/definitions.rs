@@ -1,4 +1,4 @@
-//! DDL against rows, other transactions, and restarts.
+//! Interaction of DDL with rows, other transactions and restarts.
 
 use crate::world::*;
 use atoll_model::{CatalogCommand, ErrorKind, FragmentBounds, NewFragment, Result, SiteEngine, TableChange, Value};
@@ -30,7 +30,7 @@ async fn definitions_and_rows_commit_together_and_survive() -> Result<()> {
     let w = World { dir, store, node };
     assert_eq!(w.rows("t").await?, before);
     assert!(w.node.catalog().site("s3").is_some());
-    assert!(w.node.sequences().next_values(sequence, 1).await? > 3, "a value is never given twice");
+    assert!(w.node.sequences().next_values(sequence, 1).await? > 3, "a value is never returned twice");
     assert!(w.node.sequences().row_ids(1) > hidden);
     Ok(())
 }
@@ -64,7 +64,7 @@ async fn truncated_rows_are_gone_and_purged() -> Result<()> {
     assert_eq!(rows(&*reader, "t").await?.len(), 50);
     w.ddl(CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false }).await?;
     assert_eq!(w.rows("t").await?.len(), 0);
-    // An older snapshot still has them.
+    // An older snapshot still sees the rows.
     assert_eq!(rows(&*reader, "t").await?.len(), 50);
     drop(reader);
     w.insert("t", vec![vec![int(1)]]).await?;
@@ -107,7 +107,7 @@ async fn ddl_waits_for_writers_and_writers_for_ddl() -> Result<()> {
     assert_eq!(kind(w.insert("t", vec![vec![int(2), int(2)]]).await), Some(ErrorKind::LockTimeout));
     let other = w.node.begin(short());
     let site = CatalogCommand::CreateSite { name: "x".into(), engine: SiteEngine::Embedded, options: [].into() };
-    assert_eq!(kind(other.apply(site).await), Some(ErrorKind::LockTimeout), "one change of the catalog at a time");
+    assert_eq!(kind(other.apply(site).await), Some(ErrorKind::LockTimeout), "only one catalog change runs at a time");
     ddl.commit().await?;
     assert_eq!(kind(w.insert("t", vec![vec![int(2), int(1)]]).await), Some(ErrorKind::UniqueViolation));
     Ok(())
@@ -117,7 +117,7 @@ async fn ddl_waits_for_writers_and_writers_for_ddl() -> Result<()> {
 async fn a_unique_index_is_refused_over_duplicates_in_different_fragments() -> Result<()> {
     let w = World::new().await?;
     w.create(table("t", "id int key, n int")).await?;
-    // Three fragments by id: some of the equal values of n lie apart.
+    // With three hash fragments on id, some equal values of n are in different fragments.
     w.insert("t", (0..12).map(|i| vec![int(i), int(i / 2)]).collect()).await?;
     w.insert("t", vec![vec![int(100), Value::Null], vec![int(101), Value::Null]]).await?;
     let unique = || CatalogCommand::CreateIndex { table: "t".into(), index: index(&["n"], true) };

@@ -1,4 +1,5 @@
-//! Replica groups on each engine: a crash at every step of log, effect and applier; locks that die with a connection; a driver that was replaced.
+//! Replica groups on each engine: crashes at every step of logging, committing and applying, locks lost with a
+//! connection, and a fenced driver.
 
 use crate::rig::*;
 use crate::world::{self, list_fragment};
@@ -11,14 +12,15 @@ use futures::TryStreamExt as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What the members are.
+/// The engine of the members.
 #[derive(Clone, Copy, PartialEq)]
 enum Members {
     Embedded,
     Of(Engine),
 }
 
-/// Accounts 0 at home, 1 and 4 at a group of `m1`, which leads, `m2` and `m3`. Servers are shared by schemas.
+/// Creates account 0 on the home site, and accounts 1 and 4 in a group of `m1` (the leader), `m2` and `m3`. Members
+/// that share a server use separate schemas.
 fn rig(members: Members) -> TestResult<Rig> {
     let rig = match members {
         Members::Embedded => Rig::embedded()?,
@@ -59,14 +61,14 @@ fn assert_members_agree(run: &Run) -> TestResult {
 
 fn a_crash_at_any_step(members: Members) -> TestResult {
     let mut rig = rig(members)?;
-    // Within the group and over two participants; where the member prepares, and where it does not.
+    // Cover a commit within the group, one across two participants, and a serializable one, which the member prepares.
     for (isolation, moves, all) in [
         (Isolation::ReadCommitted, [(1, -1), (4, 1)], [0, -1, 1]),
         (Isolation::ReadCommitted, [(0, -1), (1, 1)], [-1, 1, 0]),
         (Isolation::Serializable, [(1, -1), (4, 1)], [0, -1, 1]),
     ] {
         let (mut step, mut after_the_answer) = (0, 0);
-        // Three appliers commit after the answer.
+        // Continue past the acknowledgement, because the three appliers commit after it.
         while after_the_answer < 6 {
             let (before, run) = (rig.balances()?, rig.run());
             run.cut.arm(step);
@@ -105,7 +107,8 @@ fn a_crash_at_any_step_of_mariadb_members() -> TestResult {
     a_crash_at_any_step(Members::Of(Engine::Maria))
 }
 
-/// The first transaction's entry is on its way when the leader loses its connection. The second one then gets the row's lock, and reads the old row.
+/// The leader loses the first transaction's connection while its log entry is in flight. The second transaction then
+/// gets the row lock and reads the old row.
 #[test]
 fn no_update_is_lost_with_the_locks_of_a_connection() -> TestResult {
     let rig = rig(Members::Of(Engine::Postgres))?;
@@ -114,7 +117,8 @@ fn no_update_is_lost_with_the_locks_of_a_connection() -> TestResult {
     run.block_on(transfer(&*first, &[(1, 1)]))?;
     run.cut.pause_at(0);
     let first = run.spawn(async move { first.commit().await });
-    // It alone has written to two tables, its row and its mark. A statement that is only prepared has the lock too, and is run at once.
+    // Identify the backend as the only one that has written to two tables, for its row and its commit marker. A
+    // statement that is only prepared also holds the lock, but runs immediately, so require some idle time.
     let kill = "SELECT count(pg_terminate_backend(pid)) FROM (\
         SELECT pid FROM pg_stat_activity JOIN pg_locks USING (pid) JOIN pg_class c ON c.oid = relation \
         WHERE state = 'idle in transaction' AND state_change < now() - interval '300 ms' \
@@ -141,7 +145,7 @@ fn no_update_is_lost_with_the_locks_of_a_connection() -> TestResult {
     assert_members_agree(run)
 }
 
-/// A copy of the data directory is started beside the process, which goes on as if nothing had happened.
+/// Starts a copy of the data directory while the original process keeps running.
 fn a_driver_that_was_replaced_changes_nothing(engine: Engine) -> TestResult {
     let rig = rig(Members::Of(engine))?;
     let (old, isolation) = (rig.run(), Isolation::ReadCommitted);
@@ -195,7 +199,7 @@ fn is_in_use(outcome: TestResult) -> bool {
     })
 }
 
-/// A site keeps a fragment under its id: whoever purges the old copy there would take the new one.
+/// A site stores a fragment under its ID, so purging the old replica would delete the new one.
 #[test]
 fn no_copy_comes_to_a_site_that_has_yet_to_give_up_the_same_fragment() -> TestResult {
     let rig = rig(Members::Embedded)?;
@@ -221,7 +225,7 @@ fn no_copy_comes_to_a_site_that_has_yet_to_give_up_the_same_fragment() -> TestRe
     older.rollback();
     assert!(in_time(&|| move_to("g")));
 
-    // The change of members and the move are one transaction, so the first is not through.
+    // The membership change and the move are in one transaction, so the change cannot have finished.
     assert!(in_time(&|| {
         rig.run().block_on(async {
             let (txn, changes) =

@@ -1,4 +1,4 @@
-//! The node over real sites: embedded ones, PostgreSQL, MariaDB.
+//! Tests of the node with real sites: embedded, PostgreSQL and MariaDB.
 
 mod adoption;
 mod atomic;

@@ -1,4 +1,5 @@
-//! Concurrent transfers between participants, and reads over all of them: no money is made or lost, and no read sees half a transfer.
+//! Concurrent transfers between participants, with reads across all of them. The total is conserved, and no read sees a
+//! partial transfer.
 #![allow(clippy::print_stderr, reason = "a report for people")]
 
 use crate::rig::*;
@@ -13,24 +14,24 @@ use std::time::{Duration, Instant};
 over_engines!(
     no_statement_sees_half_a_transfer,
     no_transaction_sees_half_a_transfer,
-    money_is_conserved_whatever_dies,
-    a_snapshot_that_does_not_go_with_the_others_is_refused,
+    money_is_conserved_across_crashes,
+    rejects_inconsistent_late_snapshot,
 );
 
 const TOTAL: i32 = 3 * EACH;
 
-/// What happened in a run.
+/// Statistics of a run.
 #[derive(Default)]
 struct Counts {
     stop: AtomicBool,
     moved: AtomicU64,
     read: AtomicU64,
-    /// Reads that were refused and may be tried again.
+    /// Reads that failed with a retryable error.
     refused: AtomicU64,
     unknown: AtomicU64,
 }
 
-/// Whether a statement or transaction may be tried again, or its site is down.
+/// Returns true if the error is retryable or caused by a site that is down.
 fn passes(kind: ErrorKind) -> bool {
     matches!(
         kind,
@@ -72,7 +73,7 @@ fn start(run: &Run, counts: &Arc<Counts>, isolation: Isolation) -> Vec<tokio::ta
                 let txn = node.begin(BranchOptions { isolation, read_only: true, ..patient() });
                 let reading = async {
                     let all = balances(&*txn).await?;
-                    // In the stricter levels the next statement sees the same.
+                    // At the stricter isolation levels, the next statement must see the same balances.
                     let again = balances(&*txn).await?;
                     txn.commit().await?;
                     Ok::<_, atoll_model::Error>([all, again])
@@ -82,7 +83,7 @@ fn start(run: &Run, counts: &Arc<Counts>, isolation: Isolation) -> Vec<tokio::ta
                         for all in &read {
                             counts.read.fetch_add(1, Ordering::Relaxed);
                             if all.iter().sum::<i32>() != TOTAL || all.len() != 3 {
-                                return Err(format!("half of a transfer: {all:?}"));
+                                return Err(format!("read saw a partial transfer: {all:?}"));
                             }
                         }
                         if isolation != Isolation::ReadCommitted && read[0] != read[1] {
@@ -111,7 +112,7 @@ fn end(rig: &Rig, counts: &Counts, tasks: Vec<tokio::task::JoinHandle<Result<(),
     assert_eq!(rig.balances()?.iter().sum::<i32>(), TOTAL);
     let count = |n: &AtomicU64| n.load(Ordering::Relaxed);
     eprintln!(
-        "{} transfers, {} unknown, {} reads, {} refused",
+        "{} transfers, {} unknown, {} reads, {} rejected",
         count(&counts.moved),
         count(&counts.unknown),
         count(&counts.read),
@@ -125,7 +126,7 @@ fn no_read_is_torn(engines: [Engine; 2], isolation: Isolation) -> TestResult {
     rig.accounts()?;
     let counts = Arc::<Counts>::default();
     let tasks = start(rig.run(), &counts, isolation);
-    // `ATOLL_TEST_READS` makes it longer.
+    // Set `ATOLL_TEST_READS` for a longer run.
     let wanted = std::env::var("ATOLL_TEST_READS").ok().and_then(|n| n.parse().ok()).unwrap_or(300);
     let deadline = Instant::now() + Duration::from_secs(600);
     let enough = || counts.read.load(Ordering::Relaxed) >= wanted && counts.moved.load(Ordering::Relaxed) > 10;
@@ -150,8 +151,8 @@ fn no_transaction_sees_half_a_transfer(engines: [Engine; 2]) -> TestResult {
     no_read_is_torn(engines, Isolation::RepeatableRead)
 }
 
-/// Servers die and come back under transfers and reads; so does the node.
-fn money_is_conserved_whatever_dies(engines: [Engine; 2]) -> TestResult {
+/// Crashes and restarts the servers and the node during transfers and reads.
+fn money_is_conserved_across_crashes(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     rig.accounts()?;
     for round in 0..6 {
@@ -176,15 +177,15 @@ fn money_is_conserved_whatever_dies(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-/// A participant that a transaction reads later than others, when a transfer over both has committed in between.
-fn a_snapshot_that_does_not_go_with_the_others_is_refused(engines: [Engine; 2]) -> TestResult {
+/// A transaction reads a participant after a transfer has committed on both it and one that was read earlier.
+fn rejects_inconsistent_late_snapshot(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     rig.accounts()?;
     let node = rig.node();
     rig.run().block_on(async {
         let reader = node.begin(BranchOptions { isolation: Isolation::RepeatableRead, ..patient() });
         reader.begin_statement().await?;
-        let table = node.catalog().table("accounts").expect("it was created").clone();
+        let table = node.catalog().table("accounts").expect("the table was created").clone();
         let fragment = |at: usize| atoll_ports::cluster::FragmentRef { table: table.clone(), at };
         let get = async |at: usize| reader.get(&fragment(at), &[world::int(at as i32)]).await;
         assert!(get(1).await?.is_some());
@@ -193,7 +194,7 @@ fn a_snapshot_that_does_not_go_with_the_others_is_refused(engines: [Engine; 2]) 
             transfer(&*mover, &moves).await?;
             mover.commit().await?;
         }
-        // These commits were at 0 and 1: 2 goes with 1, and 0 does not.
+        // The commits spanned sites 0 and 1, so a snapshot of 2 is consistent with 1, but one of 0 is not.
         assert!(get(2).await?.is_some());
         assert_eq!(get(0).await.err().map(|e| e.kind()), Some(ErrorKind::SerializationFailure));
         Ok::<_, atoll_model::Error>(())

@@ -1,5 +1,5 @@
-//! Fragments move between sites while they are written, and nothing is lost or doubled: between embedded sites and databases, over
-//! crashes of the process and of a site, with unique values, co-located tables and changes of the definition in between.
+//! Online fragment moves lose and duplicate no rows. Covers embedded sites and external databases, crashes of the node
+//! and of a site, unique values, co-located tables and concurrent DDL.
 
 use crate::rig::*;
 use crate::world::{self, World, by_list, copies, derived, index, int, known, list_fragment, short, table, text};
@@ -13,17 +13,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 over_engines!(
-    a_move_under_writers_loses_and_doubles_nothing,
-    a_move_goes_on_after_a_crash,
-    a_site_that_is_down_holds_a_move_up,
-    a_copy_that_was_down_catches_up,
+    move_with_concurrent_writers_preserves_rows,
+    move_resumes_after_crash,
+    move_waits_while_target_site_is_down,
+    stale_replica_catches_up,
 );
 
 fn order(fragment: &str, to: &str) -> MoveOrder {
     MoveOrder { table: "t".into(), fragment: fragment.into(), from: None, to: to.into(), wait: true }
 }
 
-/// A row: the key, what places it, a number, a unique number.
+/// Returns a row with a key, the fragmentation value, a number and a unique number.
 fn row(id: i32, n: i32, u: i32) -> Vec<Value> {
     vec![int(id), text("a"), int(n), int(u)]
 }
@@ -34,7 +34,7 @@ fn definition(sites: &[&str]) -> atoll_model::NewTable {
     new
 }
 
-/// The rows of a table in one copy or another, as `id: (n, u)`.
+/// Reads the rows of a table from any replica, as `id: (n, u)`.
 async fn stored(node: &Arc<Node>, name: &str) -> Result<BTreeMap<i32, (i32, i32)>, Error> {
     let txn = node.begin(patient());
     txn.begin_statement().await?;
@@ -45,7 +45,7 @@ async fn stored(node: &Arc<Node>, name: &str) -> Result<BTreeMap<i32, (i32, i32)
         (cells[0], (cells[1], cells[2]))
     };
     let parsed: BTreeMap<_, _> = rows.iter().map(parse).collect();
-    assert_eq!(parsed.len(), rows.len(), "a row is there twice");
+    assert_eq!(parsed.len(), rows.len(), "duplicate row");
     Ok(parsed)
 }
 
@@ -56,10 +56,10 @@ fn may_pass(error: &Error) -> bool {
     )
 }
 
-/// Somebody who writes rows of his own, and knows what they have to be.
+/// A writer that owns a subset of the keys and tracks their expected values.
 struct Writer {
     node: Arc<Node>,
-    /// Keys are this one modulo 3.
+    /// The writer's keys are congruent to this number modulo 3.
     number: i32,
     isolation: Isolation,
     rows: BTreeMap<i32, (i32, i32)>,
@@ -85,7 +85,7 @@ impl Writer {
         Ok(self)
     }
 
-    /// Inserts, deletes or updates, and has two rows change places with their unique numbers.
+    /// Inserts, deletes or updates a row, or swaps the unique values of two rows.
     async fn once(&self, random: i32) -> Result<BTreeMap<i32, (i32, i32)>, Error> {
         let mut rows = self.rows.clone();
         let id = (random.rem_euclid(400)) * 3 + self.number;
@@ -113,7 +113,7 @@ impl Writer {
             }
         }
         let txn = self.node.begin(BranchOptions { isolation: self.isolation, ..patient() });
-        let t = txn.catalog().table("t").expect("the table is there").clone();
+        let t = txn.catalog().table("t").expect("the table exists").clone();
         let keys: Vec<Vec<Value>> = changes
             .iter()
             .filter_map(|change| match change {
@@ -159,7 +159,7 @@ fn join(
     Ok(all)
 }
 
-/// A table in one piece at `pa`, with rows.
+/// Creates and fills a table with a single fragment on `pa`.
 fn filled(rig: &Rig, rows: i32) -> TestResult<BTreeMap<i32, (i32, i32)>> {
     rig.ddl(CatalogCommand::CreateTable(Box::new(definition(&["home", "pa", "pb"]))))?;
     rig.ddl(list_fragment("t", "t_a", &["a"], "pa"))?;
@@ -181,11 +181,11 @@ fn fill(rig: &Rig, rows: i32) -> TestResult<BTreeMap<i32, (i32, i32)>> {
 
 fn sites_of(node: &Node) -> Vec<String> {
     let catalog = node.catalog();
-    let fragment = &catalog.table("t").expect("the table is there").fragments[0];
+    let fragment = &catalog.table("t").expect("the table exists").fragments[0];
     fragment.replicas.iter().map(|s| catalog.sites[s].name.clone()).collect()
 }
 
-fn a_move_under_writers_loses_and_doubles_nothing(engines: [Engine; 2]) -> TestResult {
+fn move_with_concurrent_writers_preserves_rows(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     let first = filled(&rig, 1200)?;
     let stop = Arc::<AtomicBool>::default();
@@ -204,28 +204,28 @@ fn a_move_under_writers_loses_and_doubles_nothing(engines: [Engine; 2]) -> TestR
     assert_eq!(found, expected);
     let ended = known(rig.node().views().moves());
     assert_eq!(ended.iter().filter(|m| m.state == "done").count(), 3, "{ended:?}");
-    // What the copies at the other sites held is gone.
+    // The old replicas on the other sites are purged.
     let deadline = Instant::now() + Duration::from_secs(20);
     while rig.control.block_on(rig.databases[1].tables())? > 0 {
-        assert!(Instant::now() < deadline, "the old copy is still there");
+        assert!(Instant::now() < deadline, "the old replica was not purged");
         std::thread::sleep(Duration::from_millis(100));
     }
     Ok(())
 }
 
 fn wait_until(what: &str, mut done: impl FnMut() -> bool) -> TestResult {
-    // Pauses between attempts at a copy grow to ten seconds, and the machine may be busy.
+    // The backfill's backoff grows to ten seconds, and the machine may be busy.
     let deadline = Instant::now() + Duration::from_secs(180);
     while !done() {
         if Instant::now() > deadline {
-            return Err(format!("waited in vain until {what}").into());
+            return Err(format!("timed out waiting until {what}").into());
         }
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(())
 }
 
-/// Begins a move, some of whose rows are copied when this returns.
+/// Starts a move and waits until some rows are copied.
 fn begin_move(rig: &Rig) -> TestResult {
     let node = rig.node().clone();
     rig.run().block_on(async move {
@@ -234,12 +234,12 @@ fn begin_move(rig: &Rig) -> TestResult {
     wait_until("some rows are copied", || known(rig.node().views().moves()).iter().any(|m| m.rows_written > 0))
 }
 
-fn a_move_goes_on_after_a_crash(engines: [Engine; 2]) -> TestResult {
+fn move_resumes_after_crash(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     let first = filled(&rig, 3000)?;
     begin_move(&rig)?;
     rig.restart()?;
-    wait_until("the copy serves", || sites_of(rig.node()) == ["pb"])?;
+    wait_until("the replica serves", || sites_of(rig.node()) == ["pb"])?;
     let node = rig.node().clone();
     let found = rig.run().block_on(async move { stored(&node, "t").await })?;
     assert_eq!(found, first);
@@ -248,21 +248,21 @@ fn a_move_goes_on_after_a_crash(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-fn a_site_that_is_down_holds_a_move_up(engines: [Engine; 2]) -> TestResult {
+fn move_waits_while_target_site_is_down(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     let first = filled(&rig, 3000)?;
     begin_move(&rig)?;
     rig.crash(1);
-    // The new copy's site is down: it is left out, and rows can be written after all.
+    // The new replica's site is down, so it is marked stale and writes can continue.
     let stop = Arc::<AtomicBool>::default();
     let tasks = writers(rig.run(), &first, &stop);
-    wait_until("the copy is set aside", || {
+    wait_until("the replica is marked stale", || {
         known(rig.node().views().moves()).iter().any(|m| m.state == "waiting for the site")
     })?;
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(sites_of(rig.node()), ["pa"]);
     rig.start_again(1)?;
-    wait_until("the copy serves", || sites_of(rig.node()) == ["pb"])?;
+    wait_until("the replica serves", || sites_of(rig.node()) == ["pb"])?;
     stop.store(true, Ordering::Relaxed);
     let expected = join(&rig, tasks)?;
     rig.settle()?;
@@ -272,7 +272,7 @@ fn a_site_that_is_down_holds_a_move_up(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-fn a_copy_that_was_down_catches_up(engines: [Engine; 2]) -> TestResult {
+fn stale_replica_catches_up(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     let mut new = copies(definition(&["pa", "pb"]));
     new.on_replica_down = OnReplicaDown::CatchUp;
@@ -282,18 +282,18 @@ fn a_copy_that_was_down_catches_up(engines: [Engine; 2]) -> TestResult {
     rig.crash(0);
     let stop = Arc::<AtomicBool>::default();
     let tasks = writers(rig.run(), &first, &stop);
-    wait_until("the copy is set aside", || sites_of(rig.node()) == ["pb"])?;
+    wait_until("the replica is marked stale", || sites_of(rig.node()) == ["pb"])?;
     std::thread::sleep(Duration::from_millis(500));
-    // Its definition cannot be changed now, as one of its copies cannot follow.
+    // The definition cannot be changed while one of the replicas is stale.
     let refused = rig.ddl(CatalogCommand::CreateIndex { table: "t".into(), index: index(&["n"], false) });
     let refused = refused.err().and_then(|e| e.downcast::<Error>().ok()).map(|e| e.kind());
     assert_eq!(refused, Some(ErrorKind::NotInPrerequisiteState));
     rig.start_again(0)?;
-    wait_until("both copies serve", || sites_of(rig.node()).len() == 2)?;
+    wait_until("both replicas serve", || sites_of(rig.node()).len() == 2)?;
     stop.store(true, Ordering::Relaxed);
     let expected = join(&rig, tasks)?;
     rig.settle()?;
-    // Each copy by itself.
+    // Read the recovered replica alone.
     rig.crash(1);
     let node = rig.node().clone();
     let mut found = Err(Error::internal("never read"));
@@ -361,11 +361,11 @@ async fn embedded_sites_exchange_fragments() -> atoll_model::Result<()> {
     world.node.maintenance().move_fragment(order("t_a", "s3")).await?;
     assert_eq!(sites_of(&world.node), ["s3"]);
     assert_eq!(world.rows("t").await?, before);
-    // It is written there, and nowhere else.
+    // Writes go only to the new replica.
     world.insert("t", vec![row(5000, 1, 5000)]).await?;
     world.node.maintenance().move_fragment(order("t_a", "s2")).await?;
     assert_eq!(world.rows("t").await?.len(), before.len() + 1);
-    // Nonsense is refused.
+    // Invalid moves are rejected.
     for (fragment, to, expected) in [
         ("t_a", "s2", ErrorKind::NotInPrerequisiteState),
         ("t_a", "nowhere", ErrorKind::UndefinedObject),
@@ -384,7 +384,7 @@ async fn embedded_sites_exchange_fragments() -> atoll_model::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_is_cancelled_and_begun_again() -> atoll_model::Result<()> {
     let world = embedded().await?;
-    // Who has written to the table holds up the switch.
+    // A transaction that has written to the table blocks the switch.
     let writer = world.node.begin(patient());
     let t = world.table("t");
     let node = world.node.clone();
@@ -405,7 +405,7 @@ async fn a_move_is_cancelled_and_begun_again() -> atoll_model::Result<()> {
     writer.commit().await?;
     let (moved, cancelled) = (moving.await, cancelling.await);
     match (moved.map_err(|e| Error::internal(e.to_string()))?, cancelled.map_err(|e| Error::internal(e.to_string()))?) {
-        // One of them was first.
+        // Either the move or the cancellation won the race.
         (Err(e), Ok(())) => assert_eq!(e.kind(), ErrorKind::NotInPrerequisiteState),
         (Ok(()), Err(e)) => assert_eq!(e.kind(), ErrorKind::NotInPrerequisiteState),
         other => panic!("{other:?}"),
@@ -433,7 +433,7 @@ async fn co_located_tables_move_together() -> atoll_model::Result<()> {
         assert_eq!((sites, fragment.joining.len()), (vec!["s3"], 0), "{name}");
     }
     assert_eq!(world.rows("c").await?, before);
-    // A child's row finds its parent there.
+    // A new child row finds its parent on the new site.
     world.insert("c", vec![vec![int(999), int(7)]]).await?;
     assert_eq!(kind(world.insert("c", vec![vec![int(1000), int(77_777)]]).await), Some(ErrorKind::ForeignKeyViolation));
     Ok(())
@@ -467,7 +467,7 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
     };
     assert!(is_served_at("s3").await, "{:?}", known(world.node.views().moves()));
     assert_eq!(world.rows("t").await?.len(), 2000);
-    // Emptied in the middle, it is moved on as it is then.
+    // A fragment that is truncated during a move continues to be moved.
     world.node.maintenance().move_fragment(MoveOrder { wait: false, ..order("t_a", "s1") }).await?;
     let truncate = CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false };
     let mut emptied = world.ddl(truncate.clone()).await;
@@ -478,7 +478,7 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
         emptied = world.ddl(truncate.clone()).await;
     }
     emptied?;
-    // The switch changes the definition: a statement that meets it gets 40001.
+    // Wait for the switch, because a concurrent statement would fail with 40001.
     assert!(is_served_at("s1").await, "{:?}", known(world.node.views().moves()));
     assert!(world.rows("t").await?.is_empty());
     world.insert("t", vec![]).await?;
@@ -502,7 +502,7 @@ async fn who_locks_a_row_holds_the_switch_up() -> atoll_model::Result<()> {
         if moved("t_b").as_deref() == Some("s2") {
             break holder;
         }
-        // The move was quicker than the lock.
+        // The move finished before the lock was taken.
         holder.rollback();
         world.node.maintenance().move_fragment(order("t_b", "s2")).await?;
     };
@@ -525,7 +525,7 @@ async fn a_serving_copy_is_what_is_read() -> atoll_model::Result<()> {
     let old = world.table("t");
     world.node.maintenance().move_fragment(order("t_a", "s3")).await?;
     world.insert("t", vec![row(7000, 1, 7000)]).await?;
-    // It has the catalog from before the move, and would take its snapshot after it.
+    // The reader has the catalog from before the move, but would take its snapshot after it.
     let fragment = FragmentRef { table: old, at: 0 };
     assert_eq!(kind(reader.get(&fragment, &[int(7000)]).await), Some(ErrorKind::SerializationFailure));
     reader.begin_statement().await?;

@@ -1,4 +1,4 @@
-//! DDL of tables with copies at servers of other engines: it is carried out there and in the catalog, or in neither.
+//! DDL on tables with replicas on external databases takes effect both there and in the catalog, or in neither.
 
 use crate::rig::*;
 use crate::world::{self, copies, derived, index, insert, int, list_fragment, references, short, table, text};
@@ -14,7 +14,7 @@ over_engines!(
     rows_move_between_engines,
 );
 
-/// Tables that hold copies at a server.
+/// Returns the number of tables that store replicas on a server.
 fn tables(rig: &Rig, at: usize) -> TestResult<i64> {
     rig.control.block_on(rig.databases[at].tables())
 }
@@ -22,7 +22,7 @@ fn tables(rig: &Rig, at: usize) -> TestResult<i64> {
 fn add_column(name: &str) -> CatalogCommand {
     let column = NewColumn {
         name: name.into(),
-        ty: SqlType::parse("int").expect("a type"),
+        ty: SqlType::parse("int").expect("int is a valid type"),
         not_null: false,
         default: None,
         missing: int(7),
@@ -48,7 +48,7 @@ fn tables_follow_their_definitions(engines: [Engine; 2]) -> TestResult {
         assert_eq!(rows.len(), 6);
         assert!(rows.iter().any(|row| row == "accounts_pa: 1 pa 1000 7"), "{rows:?}");
         assert!(rows.iter().any(|row| row == "accounts_pb: 5 pb 5 8"), "{rows:?}");
-        // DDL and rows at all participants, undone together.
+        // DDL and rows are rolled back together on all participants.
         let txn = node.begin(short());
         txn.apply(add_column("more")).await?;
         insert(&*txn, "accounts", vec![[row(7), vec![int(1)]].concat()]).await?;
@@ -67,7 +67,7 @@ fn tables_follow_their_definitions(engines: [Engine; 2]) -> TestResult {
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    Err("tables of dropped fragments are left".into())
+    Err("the tables of dropped fragments were not purged".into())
 }
 
 fn a_crash_at_any_step_leaves_both_or_neither(engines: [Engine; 2]) -> TestResult {
@@ -114,7 +114,7 @@ fn a_crash_at_any_step_leaves_both_or_neither(engines: [Engine; 2]) -> TestResul
     Ok(())
 }
 
-/// A foreign key between participants: neither side can slip through while the other commits.
+/// With a foreign key across participants, a concurrent child insert and parent delete cannot both commit.
 fn foreign_keys_hold_between_participants(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     let mut parents = copies(table("parents", "id int key"));
@@ -149,7 +149,7 @@ fn foreign_keys_hold_between_participants(engines: [Engine; 2]) -> TestResult {
     rig.settle()
 }
 
-/// A derived table lies where its parent lies, at whatever engine, and moves along.
+/// A derived row is stored with its parent and moves with it, on any engine.
 fn rows_move_between_engines(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     let users = world::by_list(table("users", "uid text key, region text"), "region");
@@ -173,7 +173,11 @@ fn rows_move_between_engines(engines: [Engine; 2]) -> TestResult {
             let txn = node.begin(short());
             insert(&*txn, "users", vec![vec![text("y"), text("h")]]).await
         };
-        assert_eq!(again.await.err().map(|e| e.kind()), Some(ErrorKind::UniqueViolation), "unique over engines");
+        assert_eq!(
+            again.await.err().map(|e| e.kind()),
+            Some(ErrorKind::UniqueViolation),
+            "uniqueness holds across engines"
+        );
         Ok::<_, atoll_model::Error>(())
     })?;
     rig.settle()
@@ -187,7 +191,7 @@ fn set(option: &str, value: String) -> OptionChange {
     OptionChange::Set(option.into(), value)
 }
 
-/// New options are tried, and hold for connections from then on, also after a restart.
+/// New options are tested first, and then apply to new connections, also after a restart.
 #[test]
 fn sites_are_altered() -> TestResult {
     let mut rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
@@ -195,14 +199,14 @@ fn sites_are_altered() -> TestResult {
     let url = rig.databases[0].url();
     let elsewhere = rig.databases[1].url();
     let refused = |changes: Vec<OptionChange>| -> TestResult<atoll_model::Error> {
-        let error = rig.ddl(alter("pa", changes)).err().ok_or("it was taken")?;
+        let error = rig.ddl(alter("pa", changes)).err().ok_or("the command was accepted")?;
         Ok(*error.downcast::<atoll_model::Error>()?)
     };
     let add = |option: &str, value: &str| OptionChange::Add(option.into(), value.into());
     for (changes, kind, says) in [
         (vec![set("pool_size", "4".into())], ErrorKind::UndefinedObject, "option \"pool_size\" not found"),
         (vec![add("url", "x")], ErrorKind::DuplicateObject, "option \"url\" provided more than once"),
-        (vec![OptionChange::Drop("url".into())], ErrorKind::InvalidParameterValue, "needs the option \"url\""),
+        (vec![OptionChange::Drop("url".into())], ErrorKind::InvalidParameterValue, "option \"url\" is required"),
         (vec![add("colour", "red")], ErrorKind::InvalidParameterValue, "\"colour\""),
         (vec![set("url", format!("{url}nowhere"))], ErrorKind::SiteUnavailable, "does not exist"),
         (vec![set("url", elsewhere)], ErrorKind::UndefinedTable, "site \"pa\" does not have fragment \"accounts_pa\""),
@@ -225,7 +229,7 @@ fn sites_are_altered() -> TestResult {
     Ok(())
 }
 
-/// What a site tells of its tables is enough to adopt them.
+/// A site's description of its tables is enough to adopt them.
 #[test]
 fn tables_of_a_site_are_described() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
@@ -264,7 +268,7 @@ fn tables_of_a_site_are_described() -> TestResult {
     Ok(())
 }
 
-/// The same of a MariaDB server.
+/// A MariaDB server's description of its tables is enough to adopt them.
 #[test]
 fn tables_of_mariadb_are_described() -> TestResult {
     let rig = Rig::of([Engine::Maria, Engine::Postgres])?;

@@ -1,4 +1,4 @@
-//! What can be seen of transactions over several sites, and done about them by hand.
+//! Monitoring and manual resolution of distributed transactions.
 
 use crate::rig::*;
 use crate::world::{self, int, known, list_fragment, short, text};
@@ -28,7 +28,7 @@ fn eventually(what: impl Fn() -> bool) -> TestResult {
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    Err("it did not come to that".into())
+    Err("timed out waiting for the condition".into())
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn the_log_tells_how_transactions_have_ended() -> TestResult {
     let before = known(rig.node().views().transactions_log()).len();
     move_one(&rig, 0, 1)?;
     move_one(&rig, 1, 2)?;
-    // At one site only: nothing is decided by a coordinator.
+    // A single-site transaction does not involve the coordinator and is not logged.
     move_one(&rig, 1, 1)?;
     eventually(|| known(rig.node().views().transactions_log()).len() == before + 2)?;
     let log = known(rig.node().views().transactions_log());
@@ -51,7 +51,7 @@ fn the_log_tells_how_transactions_have_ended() -> TestResult {
     assert_eq!(lost.err().map(|e| e.kind()), Some(ErrorKind::SiteUnavailable));
     rig.start_again(1)?;
     rig.balances()?;
-    // The crash came before anything was prepared, so there was nothing to end.
+    // The crash came before anything was prepared, so there was nothing to resolve.
     std::thread::sleep(Duration::from_millis(500));
     let names =
         |rig: &Rig| known(rig.node().views().transactions_log()).into_iter().map(|t| t.name).collect::<Vec<_>>();
@@ -105,7 +105,7 @@ fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
     rig.accounts()?;
     let node = rig.node().clone();
     eventually(|| !known(node.views().transactions_log()).is_empty())?;
-    // `atoll_<cluster>_…`
+    // The name has the form `atoll_<cluster>_…`.
     let name = known(node.views().transactions_log())[0].name.clone();
     let cluster = name.split('_').nth(1).ok_or("no cluster")?.to_owned();
     let site = node.catalog().site("pa").map(|s| s.id.0).ok_or("no site")?;
@@ -139,7 +139,7 @@ fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
     assert_eq!(resolve(&format!("atoll_{cluster}_7-1_6"), true), Err(ErrorKind::UndefinedObject));
     assert_eq!(resolve(&format!("atoll_{earlier}"), true), Err(ErrorKind::NotInPrerequisiteState));
     assert_eq!(resolve(&format!("atoll_{earlier}"), false), Ok(1));
-    // By the name of a branch, too.
+    // The name of a branch is accepted too.
     assert_eq!(resolve(&format!("atoll_{other_node}_{site}"), true), Ok(1));
     assert_eq!(resolve("atoll_00000000000000ff_1-1_5", false), Ok(1));
     let marks = "SELECT count(*) FROM marks WHERE name = 'other node'";
@@ -147,7 +147,7 @@ fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
     assert_eq!(known(node.views().transactions_log())[0].reason.as_deref(), Some("resolved by hand"));
     at_site(&rig, 0, "ROLLBACK PREPARED 'atoll_what'")?;
 
-    // A site that cannot be asked is told, and nothing is resolved without it.
+    // An unreachable site is reported, and nothing is resolved while it is down.
     drop(node);
     rig.crash(1);
     let node = rig.node();
@@ -161,7 +161,8 @@ fn what_nobody_decides_is_resolved_by_hand() -> TestResult {
     Ok(())
 }
 
-/// One site suffices for itself; what needs two is refused with the site's name and what to do, also in the log.
+/// Single-site transactions work. A distributed one is rejected with the site's name and a hint, and the rejection is
+/// logged.
 #[test]
 fn a_server_without_prepared_transactions() -> TestResult {
     let rig = Rig::with(&["max_prepared_transactions=0"], &["max_prepared_transactions=50"])?;
@@ -170,7 +171,7 @@ fn a_server_without_prepared_transactions() -> TestResult {
         0,
         "CREATE TABLE kept (region text, id int, PRIMARY KEY (region, id)); INSERT INTO kept VALUES ('pa', 1)",
     )?;
-    // Fragments do not share keys, so none has to be locked elsewhere.
+    // The key includes the fragmentation column, so no other fragment must be locked.
     let mut kept = world::by_list(world::table("kept", "region text key, id int key"), "region");
     kept.sites = vec!["home".into()];
     rig.ddl(CatalogCommand::CreateTable(Box::new(kept)))?;
@@ -195,9 +196,9 @@ fn a_server_without_prepared_transactions() -> TestResult {
     };
     insert(&[("pa", 2), ("pa", 3)])?;
     insert(&[("home", 1), ("pb", 1)])?;
-    let error = insert(&[("home", 2), ("pa", 4)]).expect_err("it takes no prepared transactions");
+    let error = insert(&[("home", 2), ("pa", 4)]).expect_err("the site has prepared transactions disabled");
     assert_eq!(error.kind(), ErrorKind::NotInPrerequisiteState);
-    assert_eq!(error.message(), "site \"pa\" takes no prepared transactions");
+    assert_eq!(error.message(), "prepared transactions are disabled at site \"pa\"");
     assert!(error.hint_text().is_some_and(|hint| hint.contains("max_prepared_transactions")));
     let rows = rig.run().block_on(async { world::rows(&*node.begin(short()), "kept").await })?;
     assert_eq!(rows.len(), 5, "{rows:?}");
@@ -205,17 +206,18 @@ fn a_server_without_prepared_transactions() -> TestResult {
         let log = known(node.views().transactions_log());
         log[0].participants == ["embedded", "pa"]
             && !log[0].committed
-            && log[0].reason.as_deref() == Some("55000: site \"pa\" takes no prepared transactions")
+            && log[0].reason.as_deref() == Some("55000: prepared transactions are disabled at site \"pa\"")
     })?;
-    // A table there is DDL at the site and in the catalog.
+    // Creating a table there is a distributed transaction between the site and the catalog.
     let mut there = world::copies(world::table("there", "id int key"));
     there.sites = vec!["pa".into()];
-    let refused = rig.ddl(CatalogCommand::CreateTable(Box::new(there))).err().ok_or("it was made")?;
-    assert!(refused.to_string().contains("site \"pa\" takes no prepared transactions"), "{refused}");
+    let refused = rig.ddl(CatalogCommand::CreateTable(Box::new(there))).err().ok_or("the table was created")?;
+    assert!(refused.to_string().contains("prepared transactions are disabled at site \"pa\""), "{refused}");
     rig.settle()
 }
 
-/// With `Site`, each site answers at once and for itself; with `Cluster`, a read waits for a commit that is half done.
+/// With `Site`, each site responds immediately with its own state. With `Cluster`, a read waits for a commit in
+/// progress.
 #[test]
 fn what_reads_promise_is_chosen() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
@@ -233,7 +235,7 @@ fn what_reads_promise_is_chosen() -> TestResult {
         let txn = rig.node().begin(BranchOptions { read_consistency, ..patient() });
         run.block_on(async { tokio::time::timeout(Duration::from_millis(wait), balances(&*txn)).await })
     };
-    assert!(read(ReadConsistency::Cluster, 1000).is_err(), "it was not waited for");
+    assert!(read(ReadConsistency::Cluster, 1000).is_err(), "the read did not wait for the commit");
     assert_eq!(read(ReadConsistency::Site, 8000)??, [EACH; 3]);
     run.cut.go_on();
     run.block_on(committing)??;

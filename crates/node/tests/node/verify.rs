@@ -1,4 +1,4 @@
-//! VERIFY: what was changed at a site behind Atoll's back is found and named, and nothing else is.
+//! Tests that VERIFY reports every change made directly at a site, and nothing else.
 
 use crate::rig::database::Database;
 use crate::rig::*;
@@ -12,20 +12,20 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 over_engines!(
-    nothing_is_found_while_others_write,
-    changed_rows_are_named,
-    few_among_many_are_found,
-    most_of_many_are_found,
-    misplaced_rows_are_named,
-    rows_misplaced_beside_their_parents,
-    a_dropped_index,
-    changed_columns,
-    a_dropped_table,
-    a_site_that_is_down,
-    prepared_transactions_of_nobody,
+    concurrent_writes_cause_no_findings,
+    reports_changed_rows,
+    finds_few_differences_in_large_table,
+    finds_many_differences_in_large_table,
+    reports_misplaced_rows,
+    reports_misplaced_derived_rows,
+    reports_dropped_index,
+    reports_changed_columns,
+    reports_dropped_table,
+    reports_unavailable_site,
+    reports_orphaned_prepared_transactions,
 );
 
-/// What is found, and the tables that were looked at.
+/// Runs VERIFY and returns its findings and per-table summaries.
 fn verify(rig: &Rig, tables: Option<&[&str]>) -> TestResult<(Vec<Finding>, Vec<Summary>)> {
     let tables = tables.map(|tables| tables.iter().map(|t| (*t).to_owned()).collect());
     let all: Vec<Verified> = rig.run().block_on(rig.node().maintenance().verify(tables).try_collect())?;
@@ -39,7 +39,7 @@ fn verify(rig: &Rig, tables: Option<&[&str]>) -> TestResult<(Vec<Finding>, Vec<S
     Ok((findings, summaries))
 }
 
-/// Findings as `site kind object rows`.
+/// Formats findings as `site kind object rows`.
 fn shown(findings: &[Finding]) -> Vec<String> {
     let mut shown: Vec<String> = findings
         .iter()
@@ -52,7 +52,7 @@ fn shown(findings: &[Finding]) -> Vec<String> {
     shown
 }
 
-/// A table of which each site has a copy.
+/// Defines a table with a replica on every site.
 fn replicated(columns: &str) -> NewTable {
     let mut table = copies(table("c", columns));
     table.sites = vec!["home".into(), "pa".into(), "pb".into()];
@@ -63,7 +63,7 @@ fn row(id: i32) -> Vec<Value> {
     vec![int(id), int(id * 10), text(&format!("t{id}"))]
 }
 
-/// `c`, with so many rows from 1 on.
+/// Creates table `c` with the rows 1 to `rows`.
 fn filled(rig: &Rig, rows: i32) -> TestResult {
     rig.ddl(CatalogCommand::CreateTable(Box::new(replicated("id int key, n int, t text"))))?;
     add(rig, "c", (1..=rows).map(row).collect())
@@ -83,7 +83,8 @@ fn is_maria(rig: &Rig, at: usize) -> bool {
     Database::is_maria(&rig.databases[at].url())
 }
 
-/// Runs a statement beside Atoll at a server, in which `@f` stands for the table of a fragment and `@name` for a column.
+/// Runs SQL directly on an external database, bypassing Atoll. `@f` stands for the fragment's table and `@name` for a
+/// column.
 fn behind(rig: &Rig, at: usize, table: &str, fragment: usize, sql: &str) -> TestResult {
     let catalog = rig.node().catalog();
     let table = catalog.table(table).ok_or("no such table")?;
@@ -97,7 +98,7 @@ fn behind(rig: &Rig, at: usize, table: &str, fragment: usize, sql: &str) -> Test
     rig.control.block_on(rig.databases[at].run(&sql))
 }
 
-fn nothing_is_found_while_others_write(engines: [Engine; 2]) -> TestResult {
+fn concurrent_writes_cause_no_findings(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     filled(&rig, 200)?;
     rig.accounts()?;
@@ -145,7 +146,7 @@ fn nothing_is_found_while_others_write(engines: [Engine; 2]) -> TestResult {
     })
 }
 
-fn changed_rows_are_named(engines: [Engine; 2]) -> TestResult {
+fn reports_changed_rows(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     filled(&rig, 50)?;
     behind(&rig, 0, "c", 0, "UPDATE @f SET @t = CONCAT(@t, ' ') WHERE @id = 7")?;
@@ -157,12 +158,12 @@ fn changed_rows_are_named(engines: [Engine; 2]) -> TestResult {
         shown(&findings),
         ["pa different (id)=(7) (id)=(8) (id)=(9) 3", "pa missing (id)=(20) 1", "pb extra (id)=(-1) 1"]
     );
-    let different = findings.iter().find(|f| f.kind == FindingKind::Different).ok_or("none differs")?;
-    assert_eq!(different.detail, "n, t otherwise in the copy at site \"home\", which 1 of 3 copies are like");
+    let different = findings.iter().find(|f| f.kind == FindingKind::Different).ok_or("no finding of kind Different")?;
+    assert_eq!(different.detail, "n, t different in the replica on site \"home\", which matches 1 of 3 replicas");
     assert_eq!((different.table.as_deref(), different.fragment.is_some()), (Some("c"), true));
     assert_eq!((summaries[0].copies, summaries[0].compared, summaries[0].findings), (3, 50 + 49 + 51, 3));
 
-    // The one that is not like the other two is the one that is wrong, wherever it is.
+    // The replica that disagrees with the other two is reported, regardless of its site.
     for sql in [
         "UPDATE @f SET @t = 't7' WHERE @id = 7",
         "UPDATE @f SET @n = @id * 10 WHERE @id IN (8, 9)",
@@ -178,7 +179,7 @@ fn changed_rows_are_named(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-fn few_among_many_are_found(engines: [Engine; 2]) -> TestResult {
+fn finds_few_differences_in_large_table(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     filled(&rig, 20_000)?;
     behind(&rig, 0, "c", 0, "UPDATE @f SET @n = -@n WHERE @id = 1")?;
@@ -197,7 +198,7 @@ fn few_among_many_are_found(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-fn most_of_many_are_found(engines: [Engine; 2]) -> TestResult {
+fn finds_many_differences_in_large_table(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     filled(&rig, 10_000)?;
     behind(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id > 3000")?;
@@ -211,7 +212,7 @@ fn most_of_many_are_found(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-fn misplaced_rows_are_named(engines: [Engine; 2]) -> TestResult {
+fn reports_misplaced_rows(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     rig.accounts()?;
     // Fragments of `accounts`: home, pa, pb.
@@ -225,7 +226,7 @@ fn misplaced_rows_are_named(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-fn rows_misplaced_beside_their_parents(engines: [Engine; 2]) -> TestResult {
+fn reports_misplaced_derived_rows(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     rig.accounts()?;
     rig.ddl(CatalogCommand::CreateTable(Box::new(derived(table("d", "k int key, id int"), "accounts", "id"))))?;
@@ -237,7 +238,7 @@ fn rows_misplaced_beside_their_parents(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-/// Drops an index besides the key: the n-th that was made.
+/// Drops the n-th secondary index.
 fn drop_index(rig: &Rig, at: usize, n: u32) -> TestResult {
     if !is_maria(rig, at) {
         let id = rig.node().catalog().table("c").ok_or("no table")?.fragments[0].id;
@@ -251,7 +252,7 @@ fn drop_index(rig: &Rig, at: usize, n: u32) -> TestResult {
     behind(rig, at, "c", 0, &format!("{make}; PREPARE p FROM @made; EXECUTE p"))
 }
 
-fn a_dropped_index(engines: [Engine; 2]) -> TestResult {
+fn reports_dropped_index(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     rig.ddl(CatalogCommand::CreateTable(Box::new(replicated("id int key, n int unique, t text"))))?;
     let index = world::index(&["t", "n"], false);
@@ -262,7 +263,7 @@ fn a_dropped_index(engines: [Engine; 2]) -> TestResult {
     let (findings, summaries) = verify(&rig, None)?;
     assert_eq!(shown(&findings), ["pa drift (n) -"]);
     assert_eq!(findings[0].detail, "It has no unique index on (n).");
-    // The rows are looked at all the same.
+    // The rows are still compared.
     assert_eq!((summaries[0].copies, summaries[0].compared), (3, 15));
     behind(&rig, 0, "c", 0, "INSERT INTO @f (@id, @n, @t) VALUES (9, 10, 'second')")?;
     drop_index(&rig, 1, 2)?;
@@ -270,7 +271,7 @@ fn a_dropped_index(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-fn changed_columns(engines: [Engine; 2]) -> TestResult {
+fn reports_changed_columns(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     filled(&rig, 5)?;
     for (at, site) in ["pa", "pb"].into_iter().enumerate() {
@@ -287,7 +288,7 @@ fn changed_columns(engines: [Engine; 2]) -> TestResult {
         assert!(shown(&found).contains(&format!("{site} drift n -")), "{found:?}");
         behind(&rig, at, "c", 0, "ALTER TABLE @f DROP COLUMN @n")?;
     }
-    // What has no common columns is not compared.
+    // Replicas that lack a column are not compared.
     let (findings, summaries) = verify(&rig, None)?;
     assert_eq!(shown(&findings), ["pa drift n -", "pa drift t -", "pb drift n -", "pb drift t -"]);
     assert!(findings.iter().any(|f| f.detail == "It has no column \"n\"."), "{findings:?}");
@@ -295,7 +296,7 @@ fn changed_columns(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-fn a_dropped_table(engines: [Engine; 2]) -> TestResult {
+fn reports_dropped_table(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     filled(&rig, 5)?;
     behind(&rig, 1, "c", 0, "DROP TABLE @f")?;
@@ -308,7 +309,7 @@ fn a_dropped_table(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-fn a_site_that_is_down(engines: [Engine; 2]) -> TestResult {
+fn reports_unavailable_site(engines: [Engine; 2]) -> TestResult {
     let mut rig = Rig::of(engines)?;
     filled(&rig, 5)?;
     rig.accounts()?;
@@ -329,7 +330,7 @@ fn a_site_that_is_down(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-fn prepared_transactions_of_nobody(engines: [Engine; 2]) -> TestResult {
+fn reports_orphaned_prepared_transactions(engines: [Engine; 2]) -> TestResult {
     let rig = Rig::of(engines)?;
     filled(&rig, 5)?;
     let lost = "atoll_00c0ffee00c0ffee_1-17_42_7";
@@ -342,7 +343,7 @@ fn prepared_transactions_of_nobody(engines: [Engine; 2]) -> TestResult {
     Ok(())
 }
 
-/// What only PostgreSQL can hold keeps Atoll from reading that copy, and no other.
+/// A value that only PostgreSQL can represent makes that replica unreadable but does not affect the others.
 #[test]
 fn a_copy_that_cannot_be_read() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
@@ -398,7 +399,7 @@ fn adopted_tables() -> TestResult {
     Ok::<_, Box<dyn std::error::Error + Send + Sync>>(())
 }
 
-/// Nobody changes a definition while it is compared with what is at the sites.
+/// A table's definition cannot change while it is being verified.
 #[test]
 fn definitions_stay_meanwhile() -> TestResult {
     let rig = Rig::of([Engine::Postgres, Engine::Maria])?;

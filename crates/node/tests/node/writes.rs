@@ -1,4 +1,4 @@
-//! Placement, uniqueness, foreign keys and moves, over three embedded sites.
+//! Tests of row placement, uniqueness, foreign keys and row movement across three embedded sites.
 
 use crate::world::*;
 use atoll_model::ReferentialAction::{Cascade, NoAction, SetNull};
@@ -9,7 +9,7 @@ fn kind<T>(result: Result<T>) -> Option<ErrorKind> {
     result.err().map(|e| e.kind())
 }
 
-/// users by region, reads derived from users.
+/// Creates `users`, fragmented by region, and `reads`, derived from it.
 async fn news() -> Result<World> {
     let w = World::new().await?;
     w.create(by_list(table("users", "uid text key, region text"), "region")).await?;
@@ -38,7 +38,7 @@ async fn keys_are_unique_over_fragments() -> Result<()> {
     assert_eq!(again.as_ref().map_err(|e| e.detail_text()), Err(Some("Key (uid)=(a) already exists.")));
     assert_eq!(kind(again), Some(ErrorKind::UniqueViolation));
     assert_eq!(kind(w.insert("reads", vec![vec![int(1), text("b")]]).await), Some(ErrorKind::UniqueViolation));
-    // Within one call, too.
+    // Duplicates within a single call are also detected.
     let both = vec![vec![text("z"), text("bj")], vec![text("z"), text("hk")]];
     assert_eq!(kind(w.insert("users", both).await), Some(ErrorKind::UniqueViolation));
     Ok(())
@@ -94,7 +94,7 @@ async fn every_copy_is_written() -> Result<()> {
     w.create(copies(table("t", "id int key, n int"))).await?;
     w.insert("t", vec![vec![int(1), int(1)]]).await?;
     w.update("t", vec![int(1), int(1)], vec![int(1), int(2)]).await?;
-    // Round robin: each of the three copies is read in turn.
+    // Round-robin reads visit each of the three replicas.
     for _ in 0..6 {
         assert_eq!(w.rows("t").await?, ["t: 1 2"]);
     }

@@ -1,8 +1,8 @@
-//! A commit of the coordinator's own values, from its beginning until its fate is known.
+//! Commits a change of the cluster metadata and determines its outcome.
 //!
-//! Who commits takes the end of the write as the answer, and as final. So a commit is asked for again and again, under one id, until this
-//! node's replica has either applied it or seen the end of its epoch: the replica applies what all apply, in the same order, and so knows for
-//! certain. That can take as long as there is no majority.
+//! The caller treats the result as final. A commit is therefore resubmitted under the same ID until this node's replica
+//! has either applied it or applied the end of its epoch. All replicas apply the same entries in the same order, so
+//! that result is certain. The wait lasts for as long as there is no majority.
 
 use super::Consensus;
 use super::entry::{self, Command, Commit};
@@ -13,70 +13,70 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Bytes of one command at most: it has to fit into a message, with room to spare.
+/// Maximum size of one command in bytes. It must fit in one message with room to spare.
 const MOST: usize = 32 << 20;
 
-/// How long a commit that was passed on may take to arrive here, before it is asked for again.
+/// Time allowed for a submitted commit to be applied here before it is resubmitted.
 const ARRIVES: Duration = Duration::from_secs(2);
 
-/// After how long a leader that reaches no majority puts it into its log again, in case that it is not there after all.
+/// Time after which a leader without a majority resubmits a commit, in case it is not in the log after all.
 const STAYS: Duration = Duration::from_secs(60);
 
-/// After how long a wait is first told of, and how often from then on.
+/// Delay before the first warning about a long wait, and the interval between further warnings.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// After how long something that has failed is tried again.
+/// Delay before a failed operation is retried.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Refuses a command of so many bytes if it would not fit into a message.
+/// Rejects a command that would not fit in one message.
 pub(super) fn check_size(bytes: usize) -> Result<()> {
     if bytes <= MOST {
         return Ok(());
     }
     Err(Error::new(
         ErrorKind::ProgramLimit,
-        format!("a write of {bytes} bytes to the cluster's replicated state: {MOST} is the most"),
+        format!("write of {bytes} bytes to the cluster's replicated state exceeds the maximum of {MOST} bytes"),
     ))
 }
 
-/// Another coordinates now.
+/// Builds the error for an epoch that another coordinator has superseded.
 pub(super) fn superseded(epoch: u64) -> Error {
-    Error::new(ErrorKind::CoordinatorChanged, format!("epoch {epoch} of the coordinator is over"))
-        .hint("Run the transaction again; it will reach the node that coordinates now.")
+    Error::new(ErrorKind::CoordinatorChanged, format!("coordinator epoch {epoch} has ended"))
+        .hint("Retry the transaction. It will be sent to the current coordinator.")
 }
 
 fn unknown(why: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::StatementCompletionUnknown, format!("the commit's outcome is not known: {why}"))
+    Error::new(ErrorKind::StatementCompletionUnknown, format!("could not determine the outcome of the commit: {why}"))
         .indeterminate()
 }
 
-/// Waits between attempts, and has the log say now and then what for.
+/// Waits between attempts and periodically logs the reason.
 pub(super) struct Patience {
     doing: &'static str,
-    tell: Instant,
+    next_warning: Instant,
 }
 
 impl Patience {
     pub(super) fn new(doing: &'static str) -> Patience {
-        Patience { doing, tell: Instant::now() + QUIET }
+        Patience { doing, next_warning: Instant::now() + QUIET }
     }
 
-    /// Waits for a while before the next attempt.
+    /// Waits before the next attempt.
     pub(super) async fn wait(&mut self, why: &Error) {
         self.tell(why);
         sleep(PAUSE).await;
     }
 
     fn tell(&mut self, why: &Error) {
-        if self.tell <= Instant::now() {
-            tracing::warn!(error = %why, "{} takes long; it is tried on", self.doing);
-            self.tell = Instant::now() + QUIET;
+        if self.next_warning <= Instant::now() {
+            tracing::warn!(error = %why, "{} is taking a long time; retrying", self.doing);
+            self.next_warning = Instant::now() + QUIET;
         }
     }
 }
 
 impl Consensus {
-    /// Commits changes in an epoch; all of them or none.
+    /// Atomically commits `changes` in `epoch`.
     pub(super) async fn commit(
         &self,
         epoch: u64,
@@ -102,7 +102,7 @@ impl Consensus {
             }
             let again = match passed {
                 Ok(()) => ARRIVES,
-                // It is in this node's own log, and stays there as long as this node leads.
+                // The command is in this node's own log, and stays there while this node is the leader.
                 Err(_) if self.peer.leads() => STAYS,
                 Err(_) => PAUSE,
             };
@@ -118,7 +118,7 @@ impl Consensus {
         match fate {
             Fate::Applied => Ok(self.peer.replica.timestamp()),
             Fate::Refused => Err(superseded(epoch)),
-            Fate::Forgotten => Err(unknown("other nodes have coordinated the cluster many times since")),
+            Fate::Forgotten => Err(unknown("too many coordinator changes have occurred since")),
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Where a replica writes: the node's store.
+//! Writes a replica's data to the node's store.
 //!
-//! Raft stops for good at the first write that fails. A disk that is full for a moment is no reason for that, as nothing is written then: it is tried until
-//! there is room. Meanwhile this node answers nothing of Raft, so the others go on without it, and nothing piles up here.
+//! Raft stops permanently when a write fails. A temporarily full disk should not stop it, because nothing is written in
+//! that case, so the write is retried until there is space. In the meantime this node rejects all Raft requests. The
+//! other nodes continue without it, and no backlog builds up here.
 
 use super::commit::Patience;
 use atoll_model::{ErrorKind, Result};
@@ -12,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[derive(Clone)]
 pub(super) struct Disk {
     pub(super) store: Arc<Store>,
-    /// Writes that wait for room.
+    /// The number of writes that are waiting for disk space.
     waiting: Arc<AtomicUsize>,
 }
 
@@ -21,17 +22,17 @@ impl Disk {
         Disk { store, waiting: Arc::default() }
     }
 
-    /// Whether something waits for room.
+    /// Returns true if a write is waiting for disk space.
     pub(super) fn is_full(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    /// Commits what is put into a transaction, which is done again for each attempt.
+    /// Commits the writes that `put` makes, calling it again for each attempt.
     ///
     /// # Errors
-    /// Those of the store, but for the lack of room.
+    /// Returns the store's errors, except for a full disk, which is retried.
     pub(super) async fn commit(&self, durable: bool, put: impl Fn(&Txn) -> Result<()>) -> Result<()> {
-        let mut patience = Patience::new("the write of what the cluster decides");
+        let mut patience = Patience::new("a write of the cluster's replicated state to disk");
         let mut waits = false;
         let ended = loop {
             let txn = self.store.begin(TxnOptions { synchronous_commit: durable, ..TxnOptions::default() });

@@ -1,6 +1,7 @@
-//! What stands in the log: commands to the state machine, several to an entry.
+//! Log entries, each of which is a batch of state machine commands.
 //!
-//! Appending an entry costs a sync of the disk, at the leader and then at the others, whatever is in it. So commands that wait together share one.
+//! Every append costs a disk sync on the leader and then on the followers, regardless of its size. Commands that are
+//! waiting at the same time therefore share an entry.
 
 use super::record::Value;
 use atoll_model::ClusterId;
@@ -10,7 +11,8 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 openraft::declare_raft_types!(
-    /// The types that this Raft is made of. Nodes are known to it by the numbers of their [`atoll_model::NodeId`]s, and have an address.
+    /// The Raft type configuration. A node is identified by the number of its [`atoll_model::NodeId`] and has an
+    /// address.
     pub(super) Types:
         D = Batch,
         R = (),
@@ -24,20 +26,20 @@ pub(super) type LogId = openraft::LogId<u64>;
 pub(super) type Membership = openraft::StoredMembership<u64, openraft::BasicNode>;
 pub(super) type StorageError = openraft::StorageError<u64>;
 
-/// The commands of one entry, in their order.
+/// The commands of one entry, in order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Batch(pub(super) Vec<Command>);
 
-/// A change of the state, which has no effect where its condition does not hold.
+/// A conditional change of the state. It has no effect if its condition does not hold.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Command {
-    /// There is a cluster now, with these values. Unless there is one already.
+    /// Creates the cluster with its initial values, unless it already exists.
     Found(Arc<Founding>),
-    /// A transaction's writes, all or none. Only in the epoch that they were made in, and once.
+    /// Applies a transaction's writes atomically, at most once, and only in the epoch in which they were made.
     Commit(Arc<Commit>),
-    /// A change of the coordinator's register, if it is as expected.
+    /// Changes the coordinator's register if it has the expected value.
     Propose(Proposal),
-    /// No commit of this run takes effect any more. Only in this epoch.
+    /// Rejects all further commits of `run`. Applies only in `epoch`.
     Fence { epoch: u64, run: u64 },
 }
 
@@ -47,28 +49,28 @@ pub(super) struct Founding {
     pub(super) values: Vec<(Vec<u8>, Value)>,
 }
 
-/// Names one commit, however often it is asked for.
+/// The ID of a commit, which stays the same when it is resubmitted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct CommitId {
-    /// The coordinator's.
+    /// The coordinator epoch.
     pub(super) epoch: u64,
-    /// Drawn by each node whenever it begins to run transactions.
+    /// A random ID that a node generates each time it starts to run transactions.
     pub(super) run: u64,
-    /// Counts the commits of the run.
+    /// The sequence number of the commit within the run.
     pub(super) number: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Commit {
     pub(super) id: CommitId,
-    /// Nobody will ask for any with a lower number again, so that they need not be remembered.
+    /// No commit with a lower number will be resubmitted, so their IDs can be discarded.
     pub(super) settled: u64,
-    /// Keys with their new values; `None`: removed.
+    /// The keys with their new values. `None` deletes the key.
     pub(super) changes: Vec<(Vec<u8>, Option<Value>)>,
 }
 
 impl Command {
-    /// About how many bytes it is.
+    /// Returns the approximate size in bytes.
     pub(super) fn size(&self) -> usize {
         const FRAME: usize = 64;
         FRAME
@@ -80,7 +82,7 @@ impl Command {
     }
 }
 
-/// Bytes of keys and values.
+/// Returns the total size of the keys and values in bytes.
 pub(super) fn size(changes: &[(Vec<u8>, Option<Value>)]) -> usize {
     changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Value::len)).sum()
 }

@@ -1,11 +1,12 @@
-//! The values that all nodes agree on as a site: the participant of a transaction that keeps the catalog and the decisions.
+//! Exposes the cluster metadata as a site. It is the transaction participant that stores the catalog and the commit
+//! decisions.
 //!
-//! A branch puts its writes aside and commits them as one command of the log. Nothing is ever prepared here: the coordinator commits this
-//! participant last, and its commit is the decision.
+//! A branch buffers its writes and commits them as one log command. Nothing is ever prepared here: the transaction
+//! coordinator uses this participant as the last agent, so its commit is the decision.
 //!
-//! Invariant: in an epoch a branch sees all that earlier epochs have written, and those commits of this node that were acknowledged. It begins only
-//! when this node's replica has applied the beginning of the epoch, and behind that the log has nothing of earlier ones. Who wants to see what other nodes
-//! have committed in the epoch asks for [`Consensus::caught_up`] first.
+//! Invariant: a branch sees all writes of earlier epochs, and this node's acknowledged commits. It starts only after
+//! this node's replica has applied the start of its epoch, and no write of an earlier epoch follows that in the log. To
+//! see other nodes' commits in the same epoch, call [`Consensus::caught_up`] first.
 
 use super::Consensus;
 use super::commit::superseded;
@@ -29,10 +30,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a branch waits for the beginning of its epoch to arrive at this node.
+/// Maximum time that a branch waits for this node to apply the start of its epoch.
 const BEGINS: Duration = Duration::from_secs(30);
 
-/// The site for a run of transactions in an epoch.
+/// Creates the site for the transactions of `run` in `epoch`.
 pub(super) fn site(consensus: Arc<Consensus>, epoch: u64, run: u64) -> Arc<dyn Site> {
     Arc::new(Home { consensus, epoch, run, branches: AtomicU64::new(0) })
 }
@@ -42,7 +43,7 @@ struct Home {
     consensus: Arc<Consensus>,
     epoch: u64,
     run: u64,
-    /// How many were begun.
+    /// The number of branches started so far.
     branches: AtomicU64,
 }
 
@@ -65,7 +66,7 @@ impl Site for Home {
         let begun = register.wait_for(|register| register.is_some_and(|register| register.epoch >= self.epoch));
         let register = match timeout(BEGINS, begun).await {
             Ok(Ok(register)) => *register,
-            _ => return Err(unavailable(format!("the beginning of epoch {} has not arrived here", self.epoch))),
+            _ => return Err(unavailable(format!("this node has not received the start of epoch {}", self.epoch))),
         };
         if register.is_none_or(|register| register.epoch != self.epoch) {
             return Err(superseded(self.epoch));
@@ -98,7 +99,7 @@ impl Site for Home {
 }
 
 fn no_rows() -> Error {
-    Error::internal("there are no rows among the coordinator's own values")
+    Error::internal("row operations are not supported on the cluster metadata")
 }
 
 struct HomeBranch {
@@ -112,15 +113,15 @@ struct HomeBranch {
 
 #[derive(Default)]
 struct Work {
-    /// In the order in which they were made, so that a savepoint is a length.
+    /// The writes in order, so that a savepoint is an index into this list.
     writes: Vec<(Vec<u8>, Option<Value>)>,
-    /// A write was refused, and the branch must not commit without it.
+    /// True if a write was rejected. The branch must then not commit.
     refused: bool,
     ended: bool,
 }
 
 impl HomeBranch {
-    /// Looks at the replica, as long as the epoch lasts.
+    /// Reads the replica's values. Fails if the epoch has ended.
     fn read<T>(&self, look: impl FnOnce(&BTreeMap<Vec<u8>, Value>) -> T) -> Result<T> {
         let seen =
             self.consensus.peer.replica.read(|state| (state.head.epoch() == self.epoch).then(|| look(&state.values)));
@@ -193,7 +194,7 @@ impl Branch for HomeBranch {
     }
 
     fn rollback_to(&self, savepoint: u64) {
-        // A length that does not fit was never given out.
+        // No savepoint is ever too large for `usize`.
         self.work.lock().writes.truncate(usize::try_from(savepoint).unwrap_or(usize::MAX));
     }
 
@@ -213,16 +214,16 @@ impl Branch for HomeBranch {
         if writes.is_empty() {
             return Ok(self.snapshot());
         }
-        // Of several writes of a key the last one counts.
+        // The last write to each key wins.
         let changes: BTreeMap<_, _> = writes.into_iter().collect();
         let (consensus, epoch, run) = (self.consensus.clone(), self.epoch, self.run);
-        // In a task of its own: it goes on if nobody waits any more.
+        // Use a separate task, so that the commit continues if the caller is cancelled.
         let committing = tokio::spawn(async move { consensus.commit(epoch, run, changes.into_iter().collect()).await });
         committing.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
     }
 
     async fn prepare(&self, _: &PreparedName) -> Result<()> {
-        Err(Error::unsupported("preparing a transaction at the coordinator's own values is not supported"))
+        Err(Error::unsupported("preparing a transaction on the cluster metadata is not supported"))
     }
 
     fn rollback(&self) {
@@ -259,6 +260,6 @@ impl Meta for HomeBranch {
     }
 
     fn require_durable(&self) {
-        // Every commit is.
+        // Every commit here is durable.
     }
 }

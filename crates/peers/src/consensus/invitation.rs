@@ -1,8 +1,10 @@
-//! ADD NODE: a cluster takes in a node that waits for it.
+//! `ADD NODE`: a cluster invites a spare node to join.
 //!
-//! Such a node knows nobody. It is told whom to ask, and joins as any other does (see `members`).
+//! A spare node has no peer addresses. The invitation provides them, and the node then joins like any other (see
+//! `members`).
 //!
-//! Invariant: only a node that waits is told, and only once: one that belongs to a cluster, or is told by its own settings which to join, is not led elsewhere.
+//! Invariant: only a waiting node accepts an invitation, and only once. A node that belongs to a cluster, or is
+//! configured to join one, is never redirected.
 
 use super::members::ANSWERS;
 use super::message::{Question, SINCE};
@@ -16,48 +18,53 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 impl Consensus {
-    /// From now on this node, which belongs to no cluster, waits for one that wants it: the addresses of that one's nodes.
+    /// Starts accepting an invitation, on a node that belongs to no cluster. The future resolves to the addresses of
+    /// the inviting cluster's nodes.
     pub fn invited(&self) -> impl Future<Output = Vec<String>> + use<> {
         let (tell, told) = oneshot::channel();
         *self.invitation.lock() = Some(tell);
         async {
             match told.await {
                 Ok(members) => members,
-                // Somebody else waits instead.
+                // A later call has replaced this one.
                 Err(_) => std::future::pending().await,
             }
         }
     }
 
-    /// A cluster wants this node: its address.
+    /// Accepts an invitation and returns this node's address.
     pub(super) fn hear(&self, members: Vec<String>) -> Result<&str> {
         let waiting = self.invitation.lock().take();
         if waiting.is_some_and(|waiting| waiting.send(members).is_ok()) {
             return Ok(&self.peer.address);
         }
-        let message = format!("node {} does not wait for a cluster: it belongs to one, or is joining it", self.peer.me);
+        let message = format!(
+            "node {} is not waiting to be added: it already belongs to a cluster or is joining one",
+            self.peer.me
+        );
         Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
-            .hint("Its log says which, and what hinders it. One that is to wait is started with --spare and an empty data directory."))
+            .hint("Check the node's log. To add a node, start it with --spare and an empty data directory."))
     }
 
-    /// Has the node that waits at this address join the cluster, and returns when its vote counts.
+    /// Invites the spare node at `address` into the cluster, and returns when it is a voter.
     ///
     /// # Errors
-    /// `DuplicateObject`: the cluster has a node of its number; `NotInPrerequisiteState`: it does not wait; `SiteUnavailable`: it is not reached, or has not joined in time, and
-    /// still may.
+    /// Returns `DuplicateObject` if the cluster already has a node with its ID, and `NotInPrerequisiteState` if the
+    /// node is not waiting for an invitation. Returns `SiteUnavailable` if it is unreachable or does not join in time,
+    /// in which case it may still join.
     pub async fn invite(&self, address: &str) -> Result<NodeId> {
         let number: u64 = self.ask(address, wire::encode(&Question::Name)?).await?;
-        let node = NodeId(u16::try_from(number).map_err(|_| Error::internal("a node's number above 65535"))?);
+        let node = NodeId(u16::try_from(number).map_err(|_| Error::internal("node ID is greater than 65535"))?);
         let members = self.members();
-        // One that does not vote yet may have been stopped while it joined.
+        // Allow a non-voter to be invited again, because it may have been stopped while joining.
         if let Some(known) = members.iter().find(|member| member.node == node && member.voter) {
-            let message = format!("the cluster has a node {node} already, at {}", known.address);
+            let message = format!("node {node} already exists in the cluster, at {}", known.address);
             return Err(Error::new(ErrorKind::DuplicateObject, message)
-                .hint("Start the new one with another --node-id, or have the old one removed first: REMOVE NODE."));
+                .hint("Start the new node with a different --node-id, or remove the old one first with REMOVE NODE."));
         }
         let members = members.into_iter().map(|member| member.address).collect();
         let invitation = wire::encode_since(SINCE, &Question::Invite(members))?;
-        // Another one may be joining under the same number.
+        // Match on the address too, because another node may be joining with the same ID.
         let known_as: String = self.ask(address, invitation).await?;
         let mut changes = self.changes();
         let is_it = |member: &Member| member.node == node && member.address == known_as && member.voter;
@@ -65,7 +72,7 @@ impl Consensus {
         match timeout(PATIENCE, joins).await {
             Ok(Ok(_)) => Ok(node),
             _ => Err(Error::new(ErrorKind::SiteUnavailable, format!("node {node} has not joined the cluster yet"))
-                .hint("Its log says what hinders it. It is in atoll.nodes once it has joined.")),
+                .hint("Check the node's log for the cause. The node appears in atoll.nodes once it has joined.")),
         }
     }
 

@@ -1,11 +1,14 @@
-//! Raft's log and vote, in a key space of the node's store.
+//! Stores the Raft log and vote in a key space of the node's store.
 //!
-//! Keys: `vote`, `purged` (the last entry that was removed from the front), and `e` with an entry's index in eight bytes, big endian.
+//! The keys are `vote`, `purged` (the last entry removed from the front), and `e` followed by an entry's index as eight
+//! big-endian bytes.
 //!
-//! Invariants: entries are consecutive from behind `purged` on, also after a crash, as each change is one transaction. Entries and votes are
-//! durable before they are acknowledged. Removing entries from the front need not be: the store's journal is written in order, so whatever
-//! survives of it, the state that made them superfluous does as well. So they are removed only when that state is written ([`Stored`]): Raft itself
-//! does not wait for a snapshot that it has sent to the replica.
+//! Invariants: the entries after `purged` are consecutive, even after a crash, because each change is one transaction.
+//! Entries and votes are durable before they are acknowledged.
+//!
+//! Purging need not be durable. The store's journal is written in order, so if a purge survives a crash, so does the
+//! earlier write of the state that replaces the entries. A purge therefore waits until that state is written
+//! ([`StoredIndex`]), because Raft itself does not wait for a snapshot that it has passed to the replica.
 
 use super::disk::Disk;
 use super::entry::{Batch, Command, LogId, StorageError, Types};
@@ -30,7 +33,7 @@ const VOTE: &[u8] = b"vote";
 const PURGED: &[u8] = b"purged";
 const ENTRY: u8 = b'e';
 
-/// Bytes of entries that are sent together, unless a single one has more.
+/// Maximum bytes of entries per append request. A single larger entry is sent alone.
 const SENT_TOGETHER: usize = 1 << 20;
 
 #[derive(Clone)]
@@ -38,19 +41,19 @@ pub(super) struct Log {
     disk: Disk,
     space: Arc<Space>,
     ends: Arc<Mutex<Ends>>,
-    /// For the replica, which applies them.
+    /// Arrival times of entries, shared with the replica that applies them.
     pub(super) arrivals: Arrivals,
-    /// What the replica has written.
+    /// The index up to which the replica has written its state.
     pub(super) stored: Stored,
 }
 
-/// When changes of the coordinator's register have come into the log: that may be long before they are committed, and whoever has proposed one counts from
-/// before that.
+/// The times at which register changes were appended to this node's log. That may be long before they are committed,
+/// but it is always after the proposer started counting its lease.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arrivals(Arc<Mutex<BTreeMap<u64, Instant>>>);
 
 impl Arrivals {
-    /// Those of the last changes are known.
+    /// Number of recent changes whose arrival time is retained.
     const KEPT: usize = 64;
 
     fn note(&self, entry: &Entry<Types>) {
@@ -64,30 +67,30 @@ impl Arrivals {
         }
     }
 
-    /// When an entry has come; now, if that is not known.
+    /// Returns the arrival time of an entry, or the current time if it is unknown.
     pub(super) fn of(&self, index: u64) -> Instant {
         self.0.lock().get(&index).copied().unwrap_or_else(Instant::now)
     }
 }
 
-/// Up to which entry the state is written to the store, as the replica tells.
+/// The last log index whose state the replica has written to the store.
 #[derive(Clone, Debug)]
 pub(super) struct Stored(watch::Sender<Option<u64>>);
 
 impl Default for Stored {
-    /// For a log without a replica.
+    /// Creates a value that never blocks purging, for a log without a replica.
     fn default() -> Self {
         Stored(watch::Sender::new(Some(u64::MAX)))
     }
 }
 
 impl Stored {
-    /// The state up to this entry is written.
+    /// Records that the state up to `index` is written.
     pub(super) fn is(&self, index: u64) {
         self.0.send_replace(Some(index));
     }
 
-    /// It could not be written, and never will be.
+    /// Records that the state could not be written and never will be.
     pub(super) fn failed(&self) {
         self.0.send_replace(None);
     }
@@ -97,33 +100,33 @@ impl Stored {
         match stored.wait_for(|stored| stored.is_none_or(|stored| stored >= index)).await.map(|stored| stored.is_some())
         {
             Ok(true) => Ok(()),
-            _ => Err(Error::internal("the state that replaces entries of the log was not written")),
+            _ => Err(Error::internal("could not write the state that replaces the purged log entries")),
         }
     }
 }
 
-/// Where the log begins and ends.
+/// The bounds of the log.
 #[derive(Clone, Copy, Default)]
 struct Ends {
     purged: Option<LogId>,
     last: Option<LogId>,
-    /// Of the entries that were appended since this process began or last removed some from the front.
+    /// The size of the entries appended since process start or the last purge.
     bytes: usize,
 }
 
 impl Ends {
-    /// The index of the first entry that may be there.
+    /// Returns the index of the first entry that is not purged.
     fn first(&self) -> u64 {
         self.purged.map_or(0, |purged| purged.index + 1)
     }
 
-    /// The index behind the last one.
+    /// Returns the index after the last entry.
     fn next(&self) -> u64 {
         self.last.map_or(0, |last| last.index + 1)
     }
 }
 
-/// What openraft is told of an error. It stops then.
+/// Returns a function that converts an error to a storage error, which stops openraft.
 pub(super) fn failed(subject: ErrorSubject<u64>, verb: ErrorVerb) -> impl Fn(Error) -> StorageError {
     move |error| StorageIOError::new(subject.clone(), verb, AnyError::new(&error)).into()
 }
@@ -138,7 +141,7 @@ impl Log {
     pub(super) fn open(disk: Disk) -> Result<Log> {
         let space = disk.store.space(SPACE)?;
         let log = Log { disk, space, ends: Arc::default(), arrivals: Arrivals::default(), stored: Stored::default() };
-        let purged = log.read(PURGED, "the stored position in the log")?;
+        let purged = log.read(PURGED, "stored log position")?;
         let txn = log.view();
         let entries = (Bound::Included(&key(0)[..]), Bound::Included(&key(u64::MAX)[..]));
         let last = txn.scan(&log.space, entries.0, entries.1, true).next().transpose()?;
@@ -147,12 +150,12 @@ impl Log {
         Ok(log)
     }
 
-    /// The last entry, whether committed or not.
+    /// Returns the ID of the last entry, whether or not it is committed.
     pub(super) fn last(&self) -> Option<LogId> {
         self.ends.lock().last
     }
 
-    /// About how many bytes could be removed.
+    /// Returns the approximate number of bytes that a purge could free.
     pub(super) fn bytes(&self) -> usize {
         self.ends.lock().bytes
     }
@@ -166,7 +169,7 @@ impl Log {
         self.disk.store.begin(TxnOptions { read_only: true, ..TxnOptions::default() })
     }
 
-    /// The entries of a range, up to so many bytes, but at least one if there is one.
+    /// Reads the entries in `range`, up to `max_bytes`. Returns at least one entry if the range has any.
     fn entries(&self, range: impl RangeBounds<u64>, most: usize) -> Result<Vec<Entry<Types>>> {
         let (from, to) = (range.start_bound().map(|index| key(*index)), range.end_bound().map(|index| key(*index)));
         let from = match &from {
@@ -235,7 +238,7 @@ impl Log {
 }
 
 fn decode(entry: &[u8]) -> Result<Entry<Types>> {
-    record::decode("an entry of the replicated log", entry)
+    record::decode("replicated log entry", entry)
 }
 
 impl RaftLogReader<Types> for Log {
@@ -272,7 +275,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError> {
-        self.read(VOTE, "the stored vote").map_err(failed(ErrorSubject::Vote, ErrorVerb::Read))
+        self.read(VOTE, "stored vote").map_err(failed(ErrorSubject::Vote, ErrorVerb::Read))
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>

@@ -1,12 +1,14 @@
-//! Who belongs to the cluster: joining, leaving, and what is known of the members.
+//! Cluster membership in Raft: joining, removal and member status.
 //!
-//! A node joins as a learner, and votes once it has caught up, so that it never holds up a majority that it cannot be part of yet.
+//! A node joins as a learner and becomes a voter once it has caught up, so that it never delays a majority that it
+//! cannot contribute to yet.
 //!
-//! A member whose disk was lost comes back without the votes and entries that it had acknowledged, and would break what rests on them if it took
-//! part as before. So a replica without a log answers nothing of Raft until the leader has said that it is not a member; if it was one, it
-//! is removed first, and joins like any other. A restored store is erased before it gets here ([`crate::marks`]).
+//! A member that lost its disk has also lost the votes and entries that it acknowledged, and would violate Raft's
+//! safety if it participated as before. A replica without a log therefore rejects all Raft requests until the leader
+//! confirms that it is not a member. A former member is removed first, and then joins like a new node. A restored store
+//! is erased before it reaches this module ([`crate::marks`]).
 //!
-//! Invariant: an id stands for one node. One that is alive at another address is not replaced.
+//! Invariant: an ID identifies one node. A node that is alive at another address is never replaced.
 
 use super::entry::{Membership, Types};
 use super::message::{Candidate, Lags, Question, Reply, Request, SINCE};
@@ -23,25 +25,25 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a node is given to say that it is alive.
+/// Timeout for a node's response to a liveness check.
 pub(super) const ALIVE: Duration = Duration::from_secs(1);
 
-/// How long the answer to a node that wants to join may take, or of one that is to.
+/// Timeout for a join request or an invitation.
 pub(super) const ANSWERS: Duration = Duration::from_secs(5);
 
-/// Entries that a learner may be behind when it becomes a voter.
+/// Maximum number of entries that a learner may be behind when it is promoted to voter.
 pub(super) const NEARLY: u64 = 100;
 
-/// How long an answer to a node that joins waits for it to catch up. It asks again.
+/// Maximum time that a join request waits for the node to catch up. The node then retries.
 const CATCHING_UP: Duration = Duration::from_secs(2);
 
-/// The pause between two attempts to join.
+/// The delay between two attempts to join.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Attempts to join are expected to fail for this long while the nodes of a cluster start.
 const LOG_DELAY: Duration = Duration::from_secs(5);
 
-/// How many different causes of failure are logged at most.
+/// Maximum number of distinct failure causes that are logged.
 const MAX_LOGGED: usize = 32;
 
 /// Logs each cause of a failed attempt to join once, because a node may wait for days.
@@ -66,31 +68,32 @@ impl FailureLog {
 /// A node of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its id.
+    /// The node's ID.
     pub node: NodeId,
-    /// Where it is reached.
+    /// The node's address.
     pub address: String,
-    /// Whether its vote counts. One that has joined a moment ago catches up first.
+    /// True if the node is a voter. A new member must catch up first.
     pub voter: bool,
-    /// Whether it leads: writes go through it.
+    /// True if the node is the Raft leader, which handles all writes.
     pub is_leader: bool,
-    /// Entries of the log that it is behind, as the leader has said of late. It does not know it of one that it has not reached yet.
+    /// The number of log entries by which the node is behind, as last reported by the leader. `None` if the leader has
+    /// not reached it yet.
     pub lag: Option<u64>,
 }
 
-/// How far each member is behind, if this node leads.
+/// Returns the replication lag of each member, if this node is the leader.
 pub(super) fn lags(metrics: &RaftMetrics<u64, BasicNode>) -> Option<Lags> {
     let (last, reached) = (metrics.last_log_index?, metrics.replication.as_ref()?);
     let lag = |node| Some(last.saturating_sub(reached.get(node)?.as_ref()?.index));
     Some(metrics.membership_config.membership().nodes().map(|(node, _)| (*node, lag(node))).collect())
 }
 
-/// All members, by their ids, without how far they are behind.
+/// Returns all members, ordered by ID, without their replication lag.
 pub(super) fn roles(membership: &Membership, leader: Option<u64>) -> Vec<Member> {
     let membership = membership.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let member = |(node, at): (&u64, &BasicNode)| Member {
-        node: NodeId(u16::try_from(*node).expect("nodes are known to Raft by the numbers of their ids")),
+        node: NodeId(u16::try_from(*node).expect("Raft node IDs are created from u16 node IDs")),
         address: at.addr.clone(),
         voter: voters.contains(node),
         is_leader: leader == Some(*node),
@@ -99,11 +102,11 @@ pub(super) fn roles(membership: &Membership, leader: Option<u64>) -> Vec<Member>
     membership.nodes().map(member).collect()
 }
 
-/// Checks that the nodes at `addresses` do not all belong to another cluster than this node at `own`. Nodes that do not
-/// respond are ignored.
+/// Checks that the nodes at `addresses` are not all in a different cluster from this node, whose address is `own`.
+/// Nodes that do not respond are ignored.
 ///
 /// # Errors
-/// `InvalidAuthorization`: every node that responded belongs to another cluster.
+/// Returns `InvalidAuthorization` if every node that responded belongs to another cluster.
 pub async fn check_cluster(transport: &dyn Transport, own: &str, addresses: &[String]) -> Result<()> {
     let question = wire::encode(&Question::Name)?;
     let others = addresses.iter().filter(|address| *address != own);
@@ -123,7 +126,7 @@ pub async fn check_cluster(transport: &dyn Transport, own: &str, addresses: &[St
 type Changed = Result<ClientWriteResponse<Types>, RaftError<u64, ClientWriteError<u64, BasicNode>>>;
 
 impl Peer {
-    /// All members, by their ids.
+    /// Returns all members, ordered by ID.
     pub(super) fn members(&self) -> Vec<Member> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -135,7 +138,7 @@ impl Peer {
         all
     }
 
-    /// Has this node made a voter of the cluster that any of these nodes belongs to.
+    /// Makes this node a voter in the cluster of any of the `seeds`.
     pub(super) async fn join(&self, seeds: &[String]) -> Result<ClusterId> {
         let mut failures = FailureLog::new();
         loop {
@@ -163,7 +166,7 @@ impl Peer {
         }
     }
 
-    /// The cluster of the nodes at these addresses.
+    /// Waits until one of the nodes at `addresses` reports its cluster ID.
     pub(super) async fn cluster_of(&self, addresses: &[String]) -> Result<Option<ClusterId>> {
         let question = wire::encode_since(SINCE, &Question::Cluster)?;
         let mut failures = FailureLog::new();
@@ -189,17 +192,19 @@ impl Peer {
         }
     }
 
-    /// The leader's part in joining.
+    /// Handles a join request on the leader.
     pub(super) async fn admit(&self, candidate: Candidate) -> Result<Reply> {
         let Some(cluster) = self.replica.read(|state| state.head.cluster) else {
-            return Err(unavailable("it is being founded"));
+            return Err(unavailable("the cluster is still being created"));
         };
         if candidate.cluster.is_some_and(|other| other != cluster) {
             let error = Error::new(
                 ErrorKind::NotInPrerequisiteState,
                 format!("node {} belongs to another cluster", candidate.node),
             );
-            return Ok(Reply::Refused(error.hint("Start it with an empty data directory to have it join this one.")));
+            return Ok(Reply::Refused(
+                error.hint("To join this cluster, start the node with an empty data directory."),
+            ));
         }
         let metrics = self.raft.metrics().borrow().clone();
         let membership = metrics.membership_config.membership();
@@ -208,9 +213,9 @@ impl Peer {
             Some(address) if address != candidate.address && self.has_twin_at(&candidate, &address).await => {
                 let error = Error::new(
                     ErrorKind::DuplicateObject,
-                    format!("node {} of this cluster is alive at {address}", candidate.node),
+                    format!("node {} of this cluster is already running at {address}", candidate.node),
                 );
-                Ok(Reply::Refused(error.hint("Give the new node another id.")))
+                Ok(Reply::Refused(error.hint("Give the new node a different ID.")))
             }
             Some(_) if candidate.is_blank => match self.dismiss(candidate.node).await? {
                 Reply::Done => Ok(Reply::Cleared),
@@ -232,14 +237,14 @@ impl Peer {
         }
     }
 
-    /// Makes a member a voter, once it has nearly everything.
+    /// Promotes a member to voter once it has nearly caught up.
     async fn promote(&self, candidate: Candidate, cluster: ClusterId) -> Result<Reply> {
         let node = candidate.node;
         let is_near = |metrics: &RaftMetrics<u64, BasicNode>| {
             let votes = metrics.membership_config.membership().voter_ids().any(|voter| voter == node);
             votes || lags(metrics).and_then(|lags| *lags.get(&node)?).is_some_and(|lag| lag <= NEARLY)
         };
-        if self.raft.wait(Some(CATCHING_UP)).metrics(is_near, "a learner catches up").await.is_err() {
+        if self.raft.wait(Some(CATCHING_UP)).metrics(is_near, "learner has caught up").await.is_err() {
             return Ok(Reply::Wait);
         }
         match self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([node])), true).await {
@@ -248,7 +253,7 @@ impl Peer {
         }
     }
 
-    /// The leader's part in removing a member.
+    /// Handles a removal request on the leader.
     pub(super) async fn dismiss(&self, node: u64) -> Result<Reply> {
         let membership = self.raft.metrics().borrow().membership_config.membership().clone();
         if membership.get_node(&node).is_none() {
@@ -258,13 +263,14 @@ impl Peer {
         if is_voter && membership.voter_ids().count() == 1 {
             let error = Error::new(
                 ErrorKind::ObjectInUse,
-                format!("node {node} is the only one of its cluster that votes, and cannot be removed"),
+                format!("cannot remove node {node} because it is the only voter of the cluster"),
             );
             return Ok(Reply::Refused(error));
         }
         let gone = BTreeSet::from([node]);
         if is_voter {
-            // It first becomes a learner, and hears of it, so that it never stands for election again.
+            // Demote the node to learner first and let it receive that change, so that it never starts an election
+            // again.
             let changed: Changed = self.raft.change_membership(ChangeMembers::RemoveVoters(gone.clone()), true).await;
             let changed = match changed {
                 Ok(changed) => changed.log_id,
@@ -274,8 +280,9 @@ impl Peer {
                 let heard = metrics.replication.as_ref().and_then(|all| all.get(&node));
                 heard.is_none_or(|last| *last >= Some(changed))
             };
-            // If it is down, it hears nothing.
-            let _ = self.raft.wait(Some(ALIVE)).metrics(has_heard, "a node hears that its vote does not count").await;
+            // Ignore a timeout, because the node may be down.
+            let _ =
+                self.raft.wait(Some(ALIVE)).metrics(has_heard, "demoted node has received the membership change").await;
         }
         let changed: Changed = self.raft.change_membership(ChangeMembers::RemoveNodes(gone), true).await;
         changed.map_or_else(not_done, |_| Ok(Reply::Done))
@@ -299,7 +306,7 @@ impl Peer {
         answer.is_ok_and(|answer| wire::decode::<u64>(&answer).is_ok_and(|name| name == node))
     }
 
-    /// What this node asks to be made a member with.
+    /// Builds this node's join request.
     pub(super) fn candidate(&self) -> Request {
         Request::Join(Candidate {
             node: self.me,

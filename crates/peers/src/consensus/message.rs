@@ -1,4 +1,4 @@
-//! What the replicas say to each other. How it may grow, `wire` says.
+//! The messages between replicas. See `wire` for the rules on changing them.
 
 use super::entry::{Batch, Types};
 use atoll_model::{ClusterId, Error};
@@ -10,25 +10,26 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The version that has brought [`Question::Invite`] and [`Question::Cluster`].
+/// The protocol version that introduced [`ConsensusRequest::Invite`] and [`ConsensusRequest::Cluster`].
 pub(super) const SINCE: u8 = 2;
 
-/// What one is asked by another.
+/// A request from one replica to another.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Question {
-    /// Raft's own: the answer is an [`Appended`].
+    /// Raft's `AppendEntries`. The response is an [`Appended`].
     Append(AppendEntriesRequest<Types>),
-    /// Raft's own: the answer is a [`Voted`].
+    /// Raft's `RequestVote`. The response is a [`Voted`].
     Vote(VoteRequest<u64>),
-    /// Raft's own: the answer is an [`Installed`].
+    /// Raft's `InstallSnapshot`. The response is an [`Installed`].
     Install(InstallSnapshotRequest<Types>),
-    /// What the leader alone can do: the answer is a [`Reply`].
+    /// A request that only the leader can handle. The response is a [`LeaderReply`].
     Lead(Request),
-    /// Who are you? The answer is the node's number.
+    /// Requests the node's ID.
     Name,
-    /// Join the cluster of the nodes at these addresses. The answer is the address by which the node will be known there.
+    /// Invites the node to join the cluster of the nodes at these addresses. The response is the address that the node
+    /// will advertise.
     Invite(Vec<String>),
-    /// Of which cluster are you? The answer is its id, if there is one yet.
+    /// Requests the ID of the node's cluster, if it has one yet.
     Cluster,
 }
 
@@ -36,53 +37,53 @@ pub(super) type Appended = AppendEntriesResponse<u64>;
 pub(super) type Voted = VoteResponse<u64>;
 pub(super) type Installed = Result<InstallSnapshotResponse<u64>, SnapshotMismatch>;
 
-/// A wish to the leader.
+/// A request to the Raft leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Put these into the log.
+    /// Append these commands to the log.
     Write(Batch),
-    /// Up to which entry has whoever reads now to have applied the log?
+    /// Return the index that a reader must have applied for a linearizable read.
     ReadIndex,
-    /// Make this node a member.
+    /// Add this node as a member.
     Join(Candidate),
-    /// This node is to be a member no more.
+    /// Remove this member.
     Remove(u64),
-    /// Who is a member, and how far behind?
+    /// Return the members and their replication lag.
     Lags,
 }
 
-/// All members, and by how many entries of the log each is behind that the leader has reached.
+/// The replication lag of each member in log entries, or `None` if the leader has not reached it.
 pub(super) type Lags = BTreeMap<u64, Option<u64>>;
 
-/// A node that wants to be a member.
+/// A node that requests to join.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Candidate {
     pub(super) node: u64,
     pub(super) address: String,
-    /// The cluster that it belongs to already.
+    /// The cluster that the node already belongs to, if any.
     pub(super) cluster: Option<ClusterId>,
-    /// It has no log: if it is known as a member, it has lost what it had said yes to.
+    /// True if the node has no log. If it is a member, it has lost the entries and votes that it acknowledged.
     pub(super) is_blank: bool,
 }
 
-/// What comes of a [`Request`].
+/// The response to a [`LeaderRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Reply {
-    /// It is done: the entries are committed; the node is a member no more.
+    /// The entries are committed, or the member is removed.
     Done,
-    /// Up to this entry.
+    /// The read index.
     Index(u64),
     /// The node is a voter of this cluster.
     Joined(ClusterId),
-    /// The node is not a member; it may take part in Raft from now on, and is to ask again.
+    /// The node is not a member. It may participate in Raft from now on, and must repeat its request.
     Cleared,
-    /// It is under way: ask again.
+    /// The request is in progress and must be repeated.
     Wait,
-    /// It never will be.
+    /// The request is rejected permanently.
     Refused(Error),
-    /// Another leads, at this address if it is known.
+    /// Another node is the leader. Contains its address, if known.
     Elsewhere(Option<String>),
-    /// These, and so far.
+    /// The members and their replication lag.
     Lags(Lags),
 }
 
@@ -101,7 +102,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
-    /// One of each command.
+    /// Returns a batch with one command of each kind.
     fn commands() -> Batch {
         let value = Register {
             epoch: 2,
@@ -122,8 +123,9 @@ mod tests {
         ])
     }
 
-    /// A sample of each message in the form that its version has given it, what stands in the log among them. Lines are added here, never changed: nodes that are not upgraded yet read
-    /// them, and so do those that start again with an older log.
+    /// Compares a sample of each message and log entry with its released encoding. Only add lines to the expected
+    /// output, never change them: nodes that are not upgraded yet, and nodes that restart with an older log, depend on
+    /// these encodings.
     #[test]
     fn what_was_once_written_is_written_in_the_same_way() -> Result<(), Error> {
         let id = |index| LogId::new(CommittedLeaderId::new(8, 1), index);
@@ -179,7 +181,7 @@ mod tests {
         let written = written.chain(appended.iter().map(wire::encode)).chain(installed.iter().map(wire::encode));
         let written = written.chain([
             wire::encode(&Voted { vote, vote_granted: true, last_log_id: Some(id(9)) }),
-            // What snapshots are made of.
+            // The content of a snapshot.
             wire::encode(&state),
         ]);
         let hex = |message: bytes::Bytes| message.iter().map(|byte| format!("{byte:02x}")).collect::<String>();

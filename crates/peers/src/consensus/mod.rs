@@ -1,24 +1,24 @@
-//! The small state machine that all nodes of a cluster agree on, replicated by Raft (Ongaro, Ousterhout, *In Search of an Understandable
-//! Consensus Algorithm*, 2014; [`openraft`]).
+//! The small state machine that all nodes of a cluster share, replicated with Raft (Ongaro, Ousterhout, *In Search of
+//! an Understandable Consensus Algorithm*, 2014; [`openraft`]).
 //!
-//! It holds the coordinator's own values (catalog, decisions, positions of sequences), the coordinator's register, the members, and the
-//! cluster's id. Every node has a replica, in its own store.
+//! It contains the cluster metadata (catalog, commit decisions, sequence positions), the coordinator's register, the
+//! members and the cluster ID. Every node has a replica in its own store.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
 //! | `state` | the state, as a function of the commands in the log |
-//! | `entry` | what stands in the log |
-//! | `log`, `replica`, `disk` | the log, and the state that was applied, in the node's store |
-//! | `stored` | reads or erases them before Raft runs |
-//! | `network`, `message` | what replicas say to each other |
-//! | `peer` | asks the leader, or answers as the leader |
-//! | `writes` | commands on their way to the log, many to an entry |
-//! | `commit` | a transaction's writes, until their fate is known |
-//! | `members`, `invitation` | joining and leaving |
-//! | `upkeep` | what a replica sees to by itself |
-//! | `home` | the coordinator's own values as a [`Site`] |
+//! | `entry` | the log entries and commands |
+//! | `log`, `replica`, `disk` | store the log and the applied state in the node's store |
+//! | `stored` | reads or erases them before Raft starts |
+//! | `network`, `message` | the messages between replicas |
+//! | `peer` | sends requests to the leader, or handles them as the leader |
+//! | `writes` | batches commands into log entries |
+//! | `commit` | retries a transaction's writes until their outcome is known |
+//! | `members`, `invitation` | add and remove nodes |
+//! | `upkeep` | background maintenance |
+//! | `metadata_site` | exposes the cluster metadata as a [`Site`] |
 //!
-//! Invariant: a commit that was acknowledged is in the log of a majority, durably; and what was refused never takes effect.
+//! Invariants: an acknowledged commit is durable in the log of a majority. A rejected commit never takes effect.
 
 mod commit;
 mod disk;
@@ -69,27 +69,27 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use writes::Writes;
 
-/// How long it is waited for an answer of the cluster, where nothing else is said.
+/// Default timeout for a request to the cluster.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How a replica behaves.
+/// Settings of a Raft replica.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// This node.
+    /// This node's ID.
     pub me: NodeId,
-    /// Where the others reach it.
+    /// The address at which peers reach this node.
     pub address: String,
-    /// How often the leader shows that it is there.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// The shortest and the longest time after which a node stands for election, which draws one of them. It counts from the end of the last leader's
-    /// lease, which lasts for the longest of these times from its last sign.
+    /// The range from which a node picks its random election timeout. The timeout starts when the last leader's lease
+    /// ends. The lease lasts for the upper bound of this range after the leader's last message.
     pub election: (Duration, Duration),
-    /// After how many entries a snapshot takes the place of the log.
+    /// The number of log entries after which the log is compacted into a snapshot.
     pub snapshot_every: u64,
 }
 
 impl Options {
-    /// The usual times, for a local network.
+    /// Creates the default settings, which suit a local network.
     pub fn new(me: NodeId, address: impl Into<String>) -> Options {
         Options {
             me,
@@ -118,23 +118,25 @@ impl Options {
     }
 }
 
-/// This node's replica, and its part in the consensus of all.
+/// This node's Raft replica of the cluster state.
 pub struct Consensus {
     peer: Peer,
     log: Log,
     disk: Disk,
     writes: Writes,
     members: watch::Receiver<Vec<Member>>,
-    /// Whom to tell when a cluster wants this node, while that is waited for.
+    /// The channel for an invitation from a cluster, while this node is waiting for one.
     invitation: Mutex<Option<oneshot::Sender<Vec<String>>>>,
 }
 
 impl Consensus {
-    /// Opens this node's replica from what its store has. It takes part at once if it belongs to a cluster; otherwise [`Consensus::found`] or
-    /// [`Consensus::join`] come next. The node's [`atoll_ports::transport::Service::Consensus`] has to be answered by it.
+    /// Opens this node's replica from its store. If the node belongs to a cluster, it participates immediately.
+    /// Otherwise, call [`Consensus::create_cluster`] or [`Consensus::join`] next. The replica must be registered as the
+    /// handler of [`atoll_ports::transport::Service::Consensus`].
     ///
     /// # Errors
-    /// `InvalidParameterValue` for times that do not fit each other; `DataCorrupted`, `NotSupported`, `Io`: the store cannot be read.
+    /// Returns `InvalidParameterValue` if the timeouts are inconsistent, and `DataCorrupted`, `NotSupported` or `Io` if
+    /// the store cannot be read.
     pub async fn open(options: Options, store: Arc<Store>, transport: Arc<dyn Transport>) -> Result<Arc<Consensus>> {
         let config = options.config()?;
         let disk = Disk::of(store);
@@ -153,20 +155,22 @@ impl Consensus {
         Ok(Arc::new(Consensus { peer, log, disk, writes, members, invitation: Mutex::default() }))
     }
 
-    /// The cluster that this node belongs to.
+    /// Returns the cluster that this node belongs to, if any.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.peer.replica.read(|state| state.head.cluster)
     }
 
-    /// Makes this node the first of a cluster, which begins with these values. To be repeated if it was interrupted.
+    /// Creates a cluster with this node as its first member and `values` as its initial metadata. Retry the call if it
+    /// was interrupted.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`: it belongs to one; `ProgramLimit`: the values are too large for one entry of the log; `SiteUnavailable`, `Io`.
+    /// Returns `NotInPrerequisiteState` if the node already belongs to a cluster, and `ProgramLimit` if the values do
+    /// not fit in one log entry. May also return `SiteUnavailable` or `Io`.
     pub async fn found(&self, cluster: ClusterId, values: Vec<(Vec<u8>, Vec<u8>)>) -> Result<()> {
         if let Some(own) = self.cluster() {
             return Err(Error::new(
                 ErrorKind::NotInPrerequisiteState,
-                format!("this node belongs to cluster {own} already"),
+                format!("this node already belongs to cluster {own}"),
             ));
         }
         let values = values.into_iter().map(|(key, value)| (key, value.into())).collect();
@@ -175,17 +179,21 @@ impl Consensus {
         if self.peer.is_blank() {
             self.peer.takes_part.store(true, Ordering::Release);
             let this = BTreeMap::from([(self.peer.me, BasicNode::new(&*self.peer.address))]);
-            self.peer.raft.initialize(this).await.map_err(|e| Error::internal(format!("founding a cluster: {e}")))?;
+            self.peer
+                .raft
+                .initialize(this)
+                .await
+                .map_err(|e| Error::internal(format!("could not create the cluster: {e}")))?;
         }
         self.writes.write(command).await?;
         self.until(|| self.cluster().is_some()).await
     }
 
-    /// Makes this node a member of the cluster that any of these nodes belongs to, and waits until its vote counts, for as long as that takes.
-    /// A member whose address has changed calls it again.
+    /// Joins the cluster of any of the `seeds`, and waits without a timeout until this node is a voter. A member whose
+    /// address has changed must call this again.
     ///
     /// # Errors
-    /// With the reason, if the cluster refuses it: `DuplicateObject` if another node of the same id is alive, `NotInPrerequisiteState` if this one
+    /// Returns `DuplicateObject` if another live node has the same ID, and `NotInPrerequisiteState` if this node
     /// belongs to another cluster.
     pub async fn join(&self, seeds: &[String]) -> Result<ClusterId> {
         let cluster = self.peer.join(seeds).await?;
@@ -193,41 +201,44 @@ impl Consensus {
         Ok(cluster)
     }
 
-    /// The cluster of the nodes at these addresses, as soon as one of them says so. `None`: they are of a version that does not say it.
+    /// Waits until one of the nodes at `addresses` reports its cluster ID. Returns `None` if they run a version that
+    /// cannot report it.
     ///
     /// # Errors
-    /// `AdminShutdown`: this replica is closed; `Io`: it has stopped.
+    /// Returns `AdminShutdown` if this replica is closed, and `Io` if it has failed.
     pub async fn cluster_of(&self, addresses: &[String]) -> Result<Option<ClusterId>> {
         self.peer.cluster_of(addresses).await
     }
 
-    /// Removes a member. If it is up, it learns that its vote does not count any more. What is at its sites is not looked at.
+    /// Removes a member. If the member is running, it is notified that it is no longer a voter. The data at its sites
+    /// is not checked.
     ///
     /// # Errors
-    /// `ObjectInUse`: it is the last one that votes; `SiteUnavailable`: it was not done in time, and may still be.
+    /// Returns `ObjectInUse` if the node is the last voter. Returns `SiteUnavailable` on timeout, in which case the
+    /// removal may still take effect.
     pub async fn remove(&self, node: NodeId) -> Result<()> {
         self.peer.ask_leader(&Request::Remove(u64::from(node.0)), PATIENCE).await.map(|_| ())
     }
 
-    /// Whether the others have said that this node is no member any more.
+    /// Returns a watch that becomes true when peers report that this node has been removed.
     pub fn is_removed(&self) -> watch::Receiver<bool> {
         self.peer.is_removed.subscribe()
     }
 
-    /// All members, by their ids.
+    /// Returns all members, ordered by ID.
     pub fn members(&self) -> Vec<Member> {
         self.peer.members()
     }
 
-    /// Where a member listens.
+    /// Returns the address of a member.
     pub fn address(&self, node: NodeId) -> Option<String> {
-        // Asked for each conversation with it.
+        // This is called for every request to the member, so it must be cheap.
         let metrics = self.peer.raft.metrics();
         let metrics = metrics.borrow();
         metrics.membership_config.membership().get_node(&u64::from(node.0)).map(|at| at.addr.clone())
     }
 
-    /// The members and who leads, and each change of that; without how far they are behind.
+    /// Returns a watch of the members and their roles, without replication lag.
     pub fn changes(&self) -> watch::Receiver<Vec<Member>> {
         self.members.clone()
     }
@@ -235,60 +246,60 @@ impl Consensus {
     /// Waits until this node has applied everything that was committed before the call.
     ///
     /// # Errors
-    /// `SiteUnavailable`: the cluster does not answer.
+    /// Returns `SiteUnavailable` if the cluster does not respond.
     pub async fn caught_up(&self) -> Result<()> {
         let Reply::Index(upto) = self.peer.ask_leader(&Request::ReadIndex, PATIENCE).await? else {
-            return Err(Error::internal("the leader has not said how far the log is"));
+            return Err(Error::internal("the leader did not return a read index"));
         };
         let mut index = self.peer.replica.index();
         let applied = timeout(PATIENCE, index.wait_for(|index| *index >= upto)).await;
-        applied.map(|_| ()).map_err(|_| unavailable("this node does not receive what the others have decided"))
+        applied.map(|_| ()).map_err(|_| unavailable("this node is not receiving committed log entries"))
     }
 
-    /// The values that all nodes agree on, for those that run transactions in an epoch. As soon as another epoch has begun, nothing is read or written in
-    /// this one's name; nor is anything written under a run's number that was [fenced](Consensus::fence).
+    /// Returns the cluster metadata as a site, for transactions in `epoch`. Reads and writes fail once a later epoch
+    /// has started. Writes also fail once `run` has been [fenced](Consensus::fence).
     pub fn home(self: &Arc<Self>, epoch: u64, run: u64) -> Arc<dyn Site> {
         home::site(self.clone(), epoch, run)
     }
 
-    /// A number that tells the commits of one run of transactions from those of all others, of this node as well.
+    /// Generates a random ID that distinguishes the commits of one incarnation from those of all others, including
+    /// earlier ones of this node.
     pub fn draw_run() -> u64 {
         rand::random()
     }
 
-    /// Has no commit of a run take effect in an epoch from now on. That holds when this returns, unless the epoch is over.
+    /// Prevents all further commits of `run` in `epoch`. The fence is in effect when this returns, unless the epoch has
+    /// ended.
     ///
     /// # Errors
-    /// `SiteUnavailable`: it was not done in time, and may still be.
+    /// Returns `SiteUnavailable` on timeout, in which case the fence may still take effect.
     pub async fn fence(&self, epoch: u64, run: u64) -> Result<()> {
         self.writes.write(Command::Fence { epoch, run }).await?;
         self.caught_up().await
     }
 
-    /// One of the coordinator's own values, as far as this node has applied them.
+    /// Returns a metadata value from this node's applied state, which may be behind the cluster's.
     pub fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.peer.replica.read(|state| state.values.get(key).map(|value| value.to_vec()))
     }
 
-    /// The index of the last log entry that this node has applied.
+    /// Returns the index of the last log entry that this node has applied.
     pub fn applied_index(&self) -> u64 {
         *self.peer.replica.index().borrow()
     }
 
-    /// Stops this replica in order. Commits that are still under way end with their fate unknown.
+    /// Shuts this replica down. Commits in progress end with an unknown outcome.
     pub async fn close(&self) {
         if let Err(error) = self.peer.raft.shutdown().await {
-            tracing::warn!(%error, "the replica of the cluster's state did not stop in order");
+            tracing::warn!(%error, "could not shut down the cluster state replica cleanly");
         }
     }
 
-    /// Waits for something to hold that the next entries bring.
+    /// Waits until `condition` holds, rechecking it whenever an entry is applied.
     async fn until(&self, holds: impl Fn() -> bool) -> Result<()> {
         let mut index = self.peer.replica.index();
         let applied = async { while !holds() && index.changed().await.is_ok() {} };
-        timeout(PATIENCE, applied)
-            .await
-            .map_err(|_| unavailable("this node does not receive what the others have decided"))
+        timeout(PATIENCE, applied).await.map_err(|_| unavailable("this node is not receiving committed log entries"))
     }
 }
 
@@ -309,10 +320,10 @@ impl Answerer for Consensus {
         let is_of_raft = matches!(question, Question::Append(_) | Question::Vote(_) | Question::Install(_));
         if is_of_raft && u64::from(from.0) == *me {
             // This node has taken over another member's address. Its vote must not count twice.
-            return Err(unavailable("a message for another node has reached its sender"));
+            return Err(unavailable("a message for another node was delivered to its sender"));
         }
         if is_of_raft && self.peer.is_blank() {
-            return Err(unavailable("this node has not joined it"));
+            return Err(unavailable("this node has not joined the cluster"));
         }
         if is_of_raft && self.disk.is_full() {
             return Err(unavailable("the disk of this node is full"));
@@ -329,7 +340,7 @@ impl Answerer for Consensus {
             }
             Question::Lead(request) => {
                 let led = timeout(peer::PATIENCE, self.peer.lead(request)).await;
-                wire::encode(&led.unwrap_or_else(|_| Err(unavailable("the leader does not reach a majority")))?)
+                wire::encode(&led.unwrap_or_else(|_| Err(unavailable("the leader cannot reach a majority")))?)
             }
             Question::Name => wire::encode(me),
             Question::Invite(members) => wire::encode(&self.hear(members)?),
@@ -362,27 +373,28 @@ impl Registry for Consensus {
     }
 }
 
-/// The coordinator's register, as whoever drives its election sees it.
+/// Access to the coordinator's register, for the driver of the election.
 #[dyn_async]
 pub trait Registry: Send + Sync {
-    /// Has the register changed, if it is as the proposal expects. Whether it was is seen in [`Registry::register`] alone: returning says only that
-    /// the request was passed on.
+    /// Proposes a compare-and-set of the register. Success means only that the proposal was submitted. Its effect is
+    /// visible in [`Registry::register`].
     ///
     /// # Errors
-    /// `SiteUnavailable`: no majority was reached in time. The proposal may still take effect.
+    /// Returns `SiteUnavailable` if no majority was reached in time. The proposal may still take effect.
     async fn propose(&self, proposal: Proposal) -> Result<()>;
 
-    /// The register as this node has applied it, and each change of it. Values may be skipped, the last one never is.
+    /// Returns a watch of the register as applied on this node. It may skip intermediate values, but never the latest.
     fn register(&self) -> watch::Receiver<Option<Register>>;
 
-    /// For how long, at least, this node has had the last change of the register, committed or not.
+    /// Returns a lower bound on the time since the last register change reached this node, whether or not it was
+    /// committed then.
     fn register_age(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// How far this node's log is.
+    /// Returns the position of the last entry in this node's log.
     fn position(&self) -> Position;
 
-    /// The nodes whose votes count.
+    /// Returns the voting members.
     fn voters(&self) -> Vec<NodeId>;
 }

@@ -1,8 +1,9 @@
-//! Raft's messages, over the port between nodes.
+//! Sends Raft messages over the transport between nodes.
 //!
-//! Raft gives up an append after one heartbeat and sends it again. One that takes longer, as it is large or the other's disk is slow, would
-//! never arrive so; and as long as it is on its way, no other message tells the follower that its leader lives. So an append with entries goes on
-//! until it is answered, with heartbeats beside it, and its repetitions wait for the same answer.
+//! Openraft abandons an append after one heartbeat interval and resends it. An append that takes longer, because it is
+//! large or the follower's disk is slow, would therefore never complete. While it is in flight, the follower would also
+//! get no other sign that the leader is alive. An append with entries therefore keeps running until it gets a response,
+//! heartbeats are sent alongside it, and its retries wait for the same response.
 
 use super::entry::{LogId, Types};
 use super::message::{Appended, Installed, Question, Voted};
@@ -19,21 +20,21 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// How long an append may be on its way.
+/// Timeout for an append with entries.
 const ARRIVES: Duration = Duration::from_secs(30);
 
-/// Makes the ways to the others.
+/// The factory for connections to other replicas.
 pub(super) struct Network {
     pub(super) transport: Arc<dyn Transport>,
-    /// How long one that could not be reached is left alone.
+    /// Delay before an unreachable node is contacted again.
     pub(super) pause: Duration,
 }
 
-/// The way to one of them.
+/// The connection to one replica.
 pub(super) struct Link {
     way: Way,
     target: u64,
-    /// An append that was given up before its answer came.
+    /// An append that Raft abandoned before its response arrived.
     under_way: Option<UnderWay>,
 }
 
@@ -49,7 +50,7 @@ struct UnderWay {
     answer: JoinHandle<Result<Appended, Unreachable>>,
 }
 
-/// What tells one append from another: who leads, behind which entry, and up to which one.
+/// The identity of an append: the leader's vote, the preceding entry and the last entry.
 type Append = (Vote<u64>, Option<LogId>, Option<LogId>);
 
 type Failed<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
@@ -81,7 +82,7 @@ impl Way {
             tokio::select! {
                 answer = &mut answer => return answer,
                 () = sleep(self.pause) => {
-                    // Only that it arrives counts.
+                    // The response to the heartbeat is not needed.
                     let _ = self.ask::<Appended>(&heartbeat, self.pause).await;
                 }
             }
@@ -101,7 +102,7 @@ impl RaftNetwork<Types> for Link {
         let append = (rpc.vote, rpc.prev_log_id, Some(last.log_id));
         let under_way = self.under_way.take().filter(|under_way| under_way.append == append);
         let begin = || UnderWay { append, answer: tokio::spawn(self.way.clone().append(rpc)) };
-        // Kept in its place, as this call may be given up at any time.
+        // Store the append in `self`, because this call may be cancelled at any time.
         let under_way = self.under_way.insert(under_way.unwrap_or_else(begin));
         let answer = (&mut under_way.answer).await;
         self.under_way = None;

@@ -1,6 +1,6 @@
-//! One replica among the others: what only the leader can do is asked of whoever leads, be it this one.
+//! Routes requests to the Raft leader, and handles them if this node is the leader.
 //!
-//! Invariant: a request that fails may have been taken, so each of them can be repeated.
+//! Invariant: a failed request may still have taken effect, so every request is safe to retry.
 
 use super::entry::Raft;
 use super::members::lags;
@@ -19,10 +19,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long a request is left with one leader, who may have been cut off from the others.
+/// Timeout for a request to one leader, which may be partitioned from the other nodes.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
-/// After how long a request that could not be passed on is tried again, if nothing changes before.
+/// Delay before an undelivered request is retried, unless the Raft state changes sooner.
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
@@ -32,24 +32,24 @@ pub(super) struct Peer {
     pub(super) raft: Raft,
     pub(super) replica: Replica,
     pub(super) transport: Arc<dyn Transport>,
-    /// It answers what Raft asks (see `members`).
+    /// True if this replica accepts Raft requests (see `members`).
     pub(super) takes_part: Arc<AtomicBool>,
-    /// What the leader has said of late, if that is another node.
+    /// The replication lag last reported by the leader, if that is another node.
     pub(super) lags: Arc<Mutex<Lags>>,
-    /// The others say that this node is no member any more.
+    /// Set when peers report that this node has been removed.
     pub(super) is_removed: Arc<watch::Sender<bool>>,
 }
 
-/// The error of a replica that has stopped: at an orderly end, or because its store fails.
+/// Builds the error for a replica that has stopped, by shutdown or because its store failed.
 pub(super) fn stopped(fatal: &Fatal<u64>) -> Error {
     match fatal {
         Fatal::Stopped => Error::new(ErrorKind::AdminShutdown, "this node's replica of the cluster's state is closed"),
         fatal => Error::new(ErrorKind::Io, format!("this node's replica of the cluster's state has stopped: {fatal}"))
-            .hint("Start the node again when that is mended."),
+            .hint("Fix the cause and restart the node."),
     }
 }
 
-/// The error of a call that fails only when the replica has stopped.
+/// Converts the error of a call that fails only if the replica has stopped.
 pub(super) fn broken(error: RaftError<u64>) -> Error {
     match error {
         RaftError::Fatal(fatal) => stopped(&fatal),
@@ -57,7 +57,7 @@ pub(super) fn broken(error: RaftError<u64>) -> Error {
     }
 }
 
-/// What a follower says when it had expected another piece of a snapshot.
+/// Extracts the mismatch that a follower reports when it expected a different snapshot chunk.
 pub(super) fn mismatch(error: RaftError<u64, InstallSnapshotError>) -> Result<SnapshotMismatch> {
     match error {
         RaftError::Fatal(fatal) => Err(stopped(&fatal)),
@@ -65,29 +65,29 @@ pub(super) fn mismatch(error: RaftError<u64, InstallSnapshotError>) -> Result<Sn
     }
 }
 
-/// No majority, no leader, or no way to it.
+/// Builds the error for a cluster without a majority or a reachable leader.
 pub(super) fn unavailable(why: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::SiteUnavailable, format!("the cluster cannot decide now: {why}"))
-        .hint("More than half of its voting nodes have to be up and reach each other.")
+    Error::new(ErrorKind::SiteUnavailable, format!("cluster consensus is unavailable: {why}"))
+        .hint("A majority of the voting nodes must be running and able to reach each other.")
 }
 
 impl Peer {
-    /// Why this replica does nothing any more, if so.
+    /// Returns an error if this replica has stopped.
     pub(super) fn check_running(&self) -> Result<()> {
         self.raft.metrics().borrow().running_state.as_ref().map_err(stopped).copied()
     }
 
-    /// Whether this replica has neither a log nor a cluster's word that it may begin one.
+    /// Returns true if this replica has no log and no cluster's permission to start one.
     pub(super) fn is_blank(&self) -> bool {
         !self.takes_part.load(Ordering::Acquire)
     }
 
-    /// Whether this node takes itself for the leader.
+    /// Returns true if this node considers itself the leader.
     pub(super) fn leads(&self) -> bool {
         self.raft.server_metrics().borrow().state == ServerState::Leader
     }
 
-    /// The address of the leader, as far as this node knows.
+    /// Returns the address of the last known leader.
     pub(super) fn leader(&self) -> Option<String> {
         self.leader_of(&self.raft.server_metrics().borrow())
     }
@@ -95,16 +95,17 @@ impl Peer {
     fn leader_of(&self, metrics: &RaftServerMetrics<u64, BasicNode>) -> Option<String> {
         let leader = metrics.current_leader?;
         if leader == self.me {
-            // It may have moved since it became a member.
+            // This node's address may have changed since it joined.
             return Some(self.address.to_string());
         }
         Some(metrics.membership_config.membership().get_node(&leader)?.addr.clone())
     }
 
-    /// Has the leader do something, whoever that is, and repeats it until it is done or refused.
+    /// Sends a request to the current leader, retrying until it succeeds, is rejected or times out.
     ///
     /// # Errors
-    /// Why it was refused; `SiteUnavailable`: it was not done in time, and may still be.
+    /// Returns the leader's error if it rejects the request. Returns `SiteUnavailable` on timeout, in which case the
+    /// request may still take effect.
     pub(super) async fn ask_leader(&self, request: &Request, within: Duration) -> Result<Reply> {
         let until = Instant::now() + within;
         let mut changes = self.raft.server_metrics();
@@ -114,7 +115,7 @@ impl Peer {
             let is_told = told.is_some();
             let known = self.leader();
             let failure = match told.take().or_else(|| known.clone()) {
-                None => unavailable("it has no leader"),
+                None => unavailable("there is no leader"),
                 Some(address) => {
                     let replaced = changes.wait_for(|metrics| {
                         let now = self.leader_of(metrics);
@@ -126,10 +127,10 @@ impl Peer {
                     };
                     match reply {
                         Ok(Reply::Refused(error)) => return Err(error),
-                        Ok(Reply::Wait) => unavailable("what was asked for is still under way"),
+                        Ok(Reply::Wait) => unavailable("the request is still in progress"),
                         Ok(Reply::Elsewhere(other)) => {
                             told = other.filter(|other| *other != address);
-                            unavailable(format!("the node at {address} does not lead any more"))
+                            unavailable(format!("the node at {address} is no longer the leader"))
                         }
                         Ok(reply) => return Ok(reply),
                         Err(error) => error,
@@ -142,24 +143,24 @@ impl Peer {
             if Instant::now() + PAUSE > until {
                 return Err(failure);
             }
-            // Whether something has changed or not, it is tried again.
+            // Retry after the delay even if nothing has changed.
             let _ = timeout(PAUSE, changes.changed()).await;
         }
     }
 
-    /// Asks one node, which may be this one.
+    /// Sends a request to one node, which may be this node.
     pub(super) async fn ask_at(&self, address: &str, request: &Request, until: Instant) -> Result<Reply> {
         let until = until.min(Instant::now() + PATIENCE);
         if *address == *self.address {
             let asked = timeout_at(until, self.lead(request.clone()));
-            return asked.await.unwrap_or_else(|_| Err(unavailable("the leader does not reach a majority")));
+            return asked.await.unwrap_or_else(|_| Err(unavailable("the leader cannot reach a majority")));
         }
         let question = wire::encode(&Question::Lead(request.clone()))?;
         let within = until.saturating_duration_since(Instant::now());
         wire::decode(&self.transport.ask(address, Service::Consensus, question, within).await?)
     }
 
-    /// Does what a leader is asked for, if this node is it.
+    /// Handles a request if this node is the leader.
     pub(super) async fn lead(&self, request: Request) -> Result<Reply> {
         match request {
             Request::Write(batch) => match self.raft.client_write(batch).await {
@@ -173,7 +174,7 @@ impl Peer {
         }
     }
 
-    /// Does something for which one has to know who the members are. Whoever does not lead may not.
+    /// Runs `action` only after confirming leadership, because other nodes may have an outdated member list.
     async fn if_it_leads(&self, act: impl Future<Output = Result<Reply>>) -> Result<Reply> {
         match self.read_index().await? {
             Reply::Index(_) => act.await,
@@ -183,7 +184,7 @@ impl Peer {
 
     fn lags(&self) -> Reply {
         let metrics = self.raft.metrics().borrow().clone();
-        // Before it is committed, a change may come to nothing.
+        // An uncommitted membership change may still be discarded.
         let is_settled = metrics.membership_config.log_id().as_ref() <= metrics.last_applied.as_ref();
         lags(&metrics).filter(|_| is_settled).map_or(Reply::Wait, Reply::Lags)
     }
@@ -193,7 +194,7 @@ impl Peer {
         match self.raft.get_read_log_id().await {
             Ok((upto, _)) => Ok(Reply::Index(upto.map_or(0, |upto| upto.index))),
             Err(RaftError::APIError(ForwardToLeader(other))) => Ok(elsewhere(other)),
-            Err(RaftError::APIError(QuorumNotEnough(_))) => Err(unavailable("the leader does not reach a majority")),
+            Err(RaftError::APIError(QuorumNotEnough(_))) => Err(unavailable("the leader cannot reach a majority")),
             Err(RaftError::Fatal(fatal)) => Err(stopped(&fatal)),
         }
     }
@@ -203,11 +204,11 @@ fn elsewhere(other: ForwardToLeader<u64, BasicNode>) -> Reply {
     Reply::Elsewhere(other.leader_node.map(|node| node.addr))
 }
 
-/// Why something was not put into the log.
+/// Converts a failed log write to a redirect or an error.
 pub(super) fn not_done(error: RaftError<u64, ClientWriteError<u64, BasicNode>>) -> Result<Reply> {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(other)) => Ok(elsewhere(other)),
-        // Another change of the members is under way.
+        // Another membership change is in progress.
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => Err(unavailable(error)),
         RaftError::Fatal(fatal) => Err(stopped(&fatal)),
     }

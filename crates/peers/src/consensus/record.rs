@@ -1,6 +1,7 @@
-//! The form of all that the replicas store, snapshots included: a CRC-32 of what follows, then as it is [on the wire](crate::wire).
+//! The format of everything that replicas store, including snapshots: a CRC-32, followed by the value in its [wire
+//! format](crate::wire).
 //!
-//! Invariant: damage is found when it is read, and a newer version is refused, never guessed at.
+//! Invariant: corruption is detected on read, and a record of a newer version is rejected.
 
 use crate::wire;
 use atoll_model::{Error, ErrorKind, Result};
@@ -9,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::sync::Arc;
 
-/// Bytes of the checksum.
+/// Length of the checksum in bytes.
 const CHECK: usize = 4;
 
 pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
@@ -17,21 +18,22 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
     Ok([&crc32fast::hash(&body).to_le_bytes(), &body[..]].concat())
 }
 
-/// Reads a record; `what` it is, with its article, is for the error.
+/// Decodes a record. `description` names it in error messages.
 pub(super) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T> {
-    let damaged = |why: &str| Error::new(ErrorKind::DataCorrupted, format!("{what} is damaged: {why}"));
-    let Some((check, body)) = bytes.split_first_chunk::<CHECK>() else { return Err(damaged("it is too short")) };
+    let damaged = |why: &str| Error::new(ErrorKind::DataCorrupted, format!("{what} is corrupted: {why}"));
+    let Some((check, body)) = bytes.split_first_chunk::<CHECK>() else { return Err(damaged("record is too short")) };
     if u32::from_le_bytes(*check) != crc32fast::hash(body) {
-        return Err(damaged("its checksum does not match"));
+        return Err(damaged("checksum mismatch"));
     }
     wire::decode(body).map_err(|error| match error.kind() {
-        ErrorKind::NotSupported => Error::unsupported(format!("{what}, which another version of Atoll has written"))
-            .hint("Start the version that wrote it, or a newer one that reads it."),
+        ErrorKind::NotSupported => Error::unsupported(format!("{what} was written by an unsupported version of Atoll"))
+            .hint("Start the version that wrote it, or a newer one."),
         _ => damaged(error.message()),
     })
 }
 
-/// The bytes of one value: shared by the state, its snapshots and what is on its way, and written as one piece.
+/// A reference-counted byte string, shared by the state, its snapshots and commands in flight. It is serialized as one
+/// byte string.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Value(Arc<[u8]>);
 

@@ -1,11 +1,14 @@
-//! This node's copy of the state: in memory for whoever reads it, and in a key space of the store, so that a restart needs no old log.
+//! This node's replica of the state. It is held in memory for reads, and in a key space of the store so that a restart
+//! does not need the old log.
 //!
-//! Entries take effect in memory first, and whoever waits for them goes on at once: they are durable in the logs of a majority. The store follows
-//! with the next sync. After a crash it may be behind, and the log brings it up to date again.
+//! Entries are applied in memory first, and waiters are woken immediately, because the entries are already durable in
+//! the logs of a majority. The store is updated with its next sync. After a crash it may be behind, and the log is
+//! replayed.
 //!
-//! Keys: `head`, and `v` with the key of each value.
+//! The keys are `head`, and `v` followed by the key of each value.
 //!
-//! Invariant: what is stored is the state after one entry, whole. No entry is removed from the log before its effect is stored.
+//! Invariants: the stored state is always the complete state after some entry. No entry is purged from the log before
+//! its effect is stored.
 
 use super::disk::Disk;
 use super::entry::{Batch, Command, CommitId, LogId, Membership, StorageError, Types};
@@ -45,35 +48,35 @@ struct Shared {
     register: watch::Sender<Option<Register>>,
     arrivals: Arrivals,
     stored: Stored,
-    /// When the register's last change had come into the log.
+    /// The time at which the last register change was appended to the log.
     heard: Mutex<Instant>,
 }
 
 struct Applied {
     position: Position,
     state: State,
-    /// How many commits were begun here.
+    /// The number of commits started on this node.
     begun: u64,
-    /// Those whose fate is not known, with whoever waits for it.
+    /// The commits whose outcome is not known yet, with their waiters.
     open: BTreeMap<CommitId, oneshot::Sender<Fate>>,
 }
 
-/// A commit whose fate is not known yet.
+/// A commit whose outcome is not known yet.
 pub(super) struct Open {
     pub(super) id: CommitId,
-    /// All with lower numbers are settled.
+    /// All commits with lower numbers have completed.
     pub(super) settled: u64,
     pub(super) fate: oneshot::Receiver<Fate>,
 }
 
-/// The last entry that was applied, and the last membership up to there.
+/// The last applied entry and the membership as of that entry.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Position {
     last: Option<LogId>,
     membership: Membership,
 }
 
-/// What a write to the store has to bring there.
+/// The changes to write to the store.
 struct Changes {
     position: Position,
     head: Head,
@@ -90,11 +93,11 @@ impl Replica {
         let txn = disk.store.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
         let head = txn.get(&space, HEAD)?;
         let (position, head): (Position, Head) =
-            head.map(|head| record::decode("the stored state", head.payload())).transpose()?.unwrap_or_default();
+            head.map(|head| record::decode("stored cluster state", head.payload())).transpose()?.unwrap_or_default();
         let mut values = BTreeMap::new();
         for entry in txn.scan(&space, Bound::Included(&[VALUE]), Bound::Excluded(&[VALUE + 1]), false) {
             let (key, value) = entry?;
-            values.insert(key[1..].to_vec(), record::decode("a stored value", value.payload())?);
+            values.insert(key[1..].to_vec(), record::decode("stored cluster metadata value", value.payload())?);
         }
         stored.is(position.index());
         let (index, register) = (watch::Sender::new(position.index()), watch::Sender::new(head.register));
@@ -103,23 +106,23 @@ impl Replica {
         Ok(Replica(Arc::new(Shared { disk, space, applied, index, register, arrivals, stored, heard })))
     }
 
-    /// Looks at the state.
+    /// Calls `reader` with the current state.
     pub(super) fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         look(&self.0.applied.read().state)
     }
 
-    /// The index of the last entry that was applied.
+    /// Returns a watch of the index of the last applied entry.
     pub(super) fn index(&self) -> watch::Receiver<u64> {
         self.0.index.subscribe()
     }
 
-    /// The place in the log of what is seen now: it grows with each commit.
+    /// Returns the applied log index as a timestamp, which increases with each commit.
     pub(super) fn timestamp(&self) -> Timestamp {
         Timestamp(*self.0.index.borrow())
     }
 
-    /// For how long this node has had the register's last change, whether it was committed or not. Asked after the register was looked at, it may be that
-    /// of a later one, and so shorter.
+    /// Returns the time since the last register change reached this node, whether or not it was committed then. If the
+    /// caller read the register first, the result may belong to a later change, and so be smaller.
     pub(super) fn register_age(&self) -> Duration {
         self.0.heard.lock().elapsed()
     }
@@ -128,7 +131,8 @@ impl Replica {
         self.0.register.subscribe()
     }
 
-    /// Begins a commit in an epoch. One per transaction that commits now, so as many as there are sessions at most.
+    /// Registers a commit in `epoch`. Each committing transaction has one, so their number is bounded by the number of
+    /// sessions.
     pub(super) fn open_commit(&self, epoch: u64, run: u64) -> Open {
         let (tell, fate) = oneshot::channel();
         let mut applied = self.0.applied.write();
@@ -136,7 +140,7 @@ impl Replica {
         let id = CommitId { epoch, run, number: applied.begun };
         let first = applied.open.range(CommitId { number: 0, ..id }..id).next().map_or(id, |(first, _)| *first);
         match applied.state.head.fate(&id) {
-            // Its receiver is at hand.
+            // The send cannot fail, because the receiver is still in scope.
             Some(fate) => drop(tell.send(fate)),
             None => drop(applied.open.insert(id, tell)),
         }
@@ -161,7 +165,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Applies entries in memory. What the store has to follow with, and how many entries there were.
+    /// Applies entries in memory. Returns the changes for the store and the number of entries.
     fn take(&self, entries: impl Iterator<Item = Entry<Types>>) -> (Changes, usize) {
         let mut applied = self.0.applied.write();
         let Applied { position, state, .. } = &mut *applied;
@@ -195,10 +199,10 @@ impl Replica {
         (changes, count)
     }
 
-    /// Puts another state in the place of this one.
+    /// Replaces the state with a snapshot, and returns the changes for the store.
     fn replace(&self, position: Position, state: State) -> Changes {
         let mut applied = self.0.applied.write();
-        // The register's last claim may be as young as this.
+        // The snapshot's last register change may be arbitrarily recent.
         *self.0.heard.lock() = Instant::now();
         let old = std::mem::replace(&mut applied.state, state);
         applied.position = position.clone();
@@ -209,7 +213,8 @@ impl Replica {
         changes
     }
 
-    /// Has those go on who wait for what is applied now. The state is locked, so nobody may look at it while a watch is borrowed.
+    /// Wakes the waiters for the newly applied state. The state lock is held here, so no code may take that lock while
+    /// it borrows one of the watches.
     fn announce(&self, applied: &mut Applied) {
         self.0.index.send_replace(applied.position.index());
         let register = applied.state.head.register;
@@ -230,19 +235,19 @@ impl Position {
 }
 
 impl Applied {
-    /// Tells the fate of each commit of which it is known now.
+    /// Notifies the waiter of each commit whose outcome is now known.
     fn settle(&mut self) {
         let fates = self.open.keys().filter_map(|id| Some((*id, self.state.head.fate(id)?)));
         for (id, fate) in fates.collect::<Vec<_>>() {
             if let Some(tell) = self.open.remove(&id) {
-                // Whoever asked may be gone.
+                // The waiter may have been cancelled.
                 let _ = tell.send(fate);
             }
         }
     }
 }
 
-/// The state at one moment, which shares its values with the replica.
+/// A point-in-time copy of the state that shares its values with the replica.
 pub(super) struct Image {
     position: Position,
     state: State,
@@ -280,7 +285,8 @@ impl RaftStateMachine<Types> for Replica {
     }
 
     async fn get_snapshot_builder(&mut self) -> Image {
-        // Taken now, between two calls of `apply`: all of it is in the store's journal, before any removal from the log that will follow.
+        // This runs between two calls of `apply`, so the whole image is in the store's journal before any log purge
+        // that follows.
         self.image()
     }
 
@@ -294,9 +300,9 @@ impl RaftStateMachine<Types> for Replica {
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
         let installed = async {
-            let state = record::decode("the snapshot", snapshot.get_ref())?;
+            let state = record::decode("cluster state snapshot", snapshot.get_ref())?;
             let position = Position { last: meta.last_log_id, membership: meta.last_membership.clone() };
-            // The leader takes these entries to be safe here as soon as this returns.
+            // The write must be durable, because the leader treats these entries as stored here once this returns.
             self.store(self.replace(position, state), true).await
         };
         let installed = installed.await.inspect_err(|_| self.0.stored.failed());
@@ -304,7 +310,7 @@ impl RaftStateMachine<Types> for Replica {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
-        // The state is stored, so that the snapshot of any moment is as good as one that was kept.
+        // The state is persistent, so a snapshot built now is as good as a saved one.
         let image = self.image();
         if image.position.last.is_none() {
             return Ok(None);

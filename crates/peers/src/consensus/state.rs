@@ -1,13 +1,14 @@
-//! The state that all nodes agree on, as a function of the commands in the log.
+//! The replicated cluster state, as a function of the commands in the log.
 //!
 //! # Commits
 //!
-//! An answer can get lost, so a commit is asked for until somebody knows what became of it, always by the same [`CommitId`]. The state remembers
-//! which ones it has taken, and takes none twice. How many that are is bounded by who commits: each run of a node says with each commit below which number
-//! none of its own is open any more (as clients do in Lee et al., *Implementing Linearizability at Large Scale and Low Latency*, SOSP 2015).
+//! Responses can be lost, so a commit is resubmitted under the same [`CommitId`] until its outcome is known. The state
+//! records the applied commits and never applies one twice. This record is bounded, because each commit carries the
+//! number below which all commits of its run have completed (as in Lee et al., *Implementing Linearizability at Large
+//! Scale and Low Latency*, SOSP 2015).
 //!
-//! Invariant: a commit takes effect at most once, and none does after the epoch that it was made in, or after its run was fenced. So once the register shows
-//! a later epoch, what was taken before is all that ever will be: every commit's fate is known.
+//! Invariant: a commit takes effect at most once, and never after its epoch has ended or its run has been fenced. Once
+//! the register shows a later epoch, the outcome of every commit of an earlier one is therefore final.
 
 use super::entry::{Command, Commit, CommitId, Founding};
 use super::record::Value;
@@ -16,7 +17,8 @@ use atoll_protocol::election::holder::Register;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Epochs whose commits are remembered. A coordinator that was cut off for more of them does not learn the fate of its last commits.
+/// Number of epochs whose commit records are retained. A coordinator that was partitioned for more epochs cannot
+/// determine the outcome of its last commits.
 const EPOCHS: usize = 32;
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -25,41 +27,41 @@ pub(super) struct State {
     pub(super) values: BTreeMap<Vec<u8>, Value>,
 }
 
-/// Everything but the values.
+/// The part of the state other than the values.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Head {
     pub(super) cluster: Option<ClusterId>,
     pub(super) register: Option<Register>,
-    /// The commits of the last epochs, each of which has its place from its beginning on.
+    /// The commit records of the recent epochs. Each epoch has an entry from its start.
     epochs: BTreeMap<u64, Epoch>,
 }
 
-/// The commits of one epoch that have taken effect, by the runs that made them: as many as nodes have begun in it.
+/// The applied commits of one epoch, by run. There is one run for each node start in the epoch.
 type Epoch = BTreeMap<u64, Taken>;
 
-/// The commits of one run that have taken effect.
+/// The applied commits of one run.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 struct Taken {
-    /// No more of them do.
+    /// True if no further commit of the run may be applied.
     fenced: bool,
-    /// Below it nothing is remembered, and nothing taken.
+    /// Commits with a lower number are no longer recorded, and are rejected.
     settled: u64,
     numbers: BTreeSet<u64>,
 }
 
-/// What has become of a commit.
+/// The outcome of a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fate {
-    /// It has taken effect.
+    /// The commit was applied.
     Applied,
-    /// It never will: another epoch has begun, or its run was fenced.
+    /// The commit will never be applied, because a later epoch has started or its run was fenced.
     Refused,
-    /// It was too long ago.
+    /// The commit's epoch is too old for its outcome to be known.
     Forgotten,
 }
 
 impl State {
-    /// Applies a command. `touched` hears of each key whose value was set or removed.
+    /// Applies a command, and calls `touched` for each key that it sets or removes.
     pub(super) fn apply(&mut self, command: &Command, mut touched: impl FnMut(&[u8])) {
         match command {
             Command::Found(founding) => {
@@ -103,12 +105,12 @@ impl State {
 }
 
 impl Head {
-    /// The epoch that the register shows; 0: there was no coordinator yet.
+    /// Returns the epoch in the register, or 0 if there has been no coordinator yet.
     pub(super) fn epoch(&self) -> u64 {
         self.register.map_or(0, |register| register.epoch)
     }
 
-    /// Whether a commit takes effect now; it is remembered if so.
+    /// Returns true if the commit may be applied now, and if so records it.
     fn takes(&mut self, commit: &Commit) -> bool {
         let id = commit.id;
         if id.epoch != self.epoch() {
@@ -126,7 +128,8 @@ impl Head {
         true
     }
 
-    /// What has become of a commit that its coordinator has not settled. `None`: it can still take effect.
+    /// Returns the outcome of a commit that its submitter has not marked as completed, or `None` if it may still be
+    /// applied.
     pub(super) fn fate(&self, id: &CommitId) -> Option<Fate> {
         let over = id.epoch < self.epoch();
         let Some(runs) = self.epochs.get(&id.epoch) else {
@@ -161,7 +164,7 @@ mod tests {
         assert_eq!(state.head.epoch(), epoch);
     }
 
-    /// Whether it has changed anything.
+    /// Applies a command and returns true if it changed a value.
     fn apply(state: &mut State, command: &Command) -> bool {
         let mut touched = 0;
         state.apply(command, |_| touched += 1);
@@ -175,13 +178,13 @@ mod tests {
     #[test]
     fn a_commit_takes_effect_once_and_only_in_its_epoch() {
         let mut state = State::default();
-        assert!(!apply(&mut state, &commit(1, 7, 1, 1)), "nobody coordinates yet");
+        assert!(!apply(&mut state, &commit(1, 7, 1, 1)), "there is no coordinator yet");
         assert_eq!(fate(&state, 1, 7, 1), None);
         begin(&mut state, 1);
         assert!(apply(&mut state, &commit(1, 7, 2, 1)));
-        assert!(apply(&mut state, &commit(1, 7, 1, 1)), "in any order");
+        assert!(apply(&mut state, &commit(1, 7, 1, 1)), "commits may be applied out of order");
         assert!(!apply(&mut state, &commit(1, 7, 2, 1)), "twice");
-        assert!(apply(&mut state, &commit(1, 8, 3, 1)), "another run has numbers of its own");
+        assert!(apply(&mut state, &commit(1, 8, 3, 1)), "each run has its own sequence numbers");
         state.apply(&Command::Fence { epoch: 1, run: 8 }, |_| {});
         assert!(!apply(&mut state, &commit(1, 8, 4, 1)), "fenced");
         assert_eq!((fate(&state, 1, 8, 3), fate(&state, 1, 8, 4)), (Some(Fate::Applied), Some(Fate::Refused)));

@@ -12,17 +12,17 @@ use openraft::{StorageHelper, StoredMembership};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// What a store knows about its cluster. It may be out of date.
+/// The cluster state in a node's store, which may be out of date.
 pub struct StoredState {
     replica: Replica,
     members: Vec<Member>,
 }
 
 impl StoredState {
-    /// Reads the state without taking part in Raft.
+    /// Reads the state without starting Raft.
     ///
     /// # Errors
-    /// `DataCorrupted`, `NotSupported`, `Io`: the store cannot be read.
+    /// Returns `DataCorrupted`, `NotSupported` or `Io` if the store cannot be read.
     pub async fn read(store: &Arc<Store>) -> Result<StoredState> {
         let disk = Disk::of(store.clone());
         let mut log = Log::open(disk.clone())?;
@@ -34,26 +34,26 @@ impl StoredState {
         Ok(StoredState { replica, members: roles(&membership, None) })
     }
 
-    /// The cluster, if the node has joined one.
+    /// Returns the cluster ID, if the node has joined a cluster.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.replica.read(|state| state.head.cluster)
     }
 
-    /// The members of the cluster.
+    /// Returns the members of the cluster.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// A replicated value.
+    /// Returns a replicated value.
     pub fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.replica.read(|state| state.values.get(key).map(|value| value.to_vec()))
     }
 
-    /// Erases the vote, the log and the state atomically. A stale store has forgotten votes and entries that it
-    /// acknowledged, so its node has to join again like a new one.
+    /// Atomically erases the vote, the log and the state. A stale store has lost votes and entries that it
+    /// acknowledged, so its node must rejoin as a new node.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be written.
     pub async fn erase(store: &Arc<Store>) -> Result<()> {
         let txn = store.begin(TxnOptions::default());
         for name in [log::SPACE, replica::SPACE] {

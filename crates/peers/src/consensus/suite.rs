@@ -1,4 +1,4 @@
-//! openraft's own tests of what stores a log and a state machine.
+//! Runs openraft's storage test suite against the log and the state machine.
 
 use super::disk::Disk;
 use super::entry::{StorageError, Types};
@@ -11,7 +11,8 @@ use openraft::{ErrorSubject, ErrorVerb};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Two stores, as no test needs more at once. Each is emptied before it is used again, which is faster than to make another.
+/// Provides two stores, which is the most that a test needs at once. They are emptied and reused, which is faster than
+/// creating new ones.
 struct Builder {
     stores: [Arc<Store>; 2],
     built: AtomicUsize,

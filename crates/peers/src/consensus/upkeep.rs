@@ -1,4 +1,5 @@
-//! What a replica sees to by itself: that its log stays small, that changes of the members are finished and told, that it knows who is one, and how far behind.
+//! Background maintenance of a replica: compacts the log, completes and publishes membership changes, and tracks the
+//! members and their replication lag.
 
 use super::entry::Raft;
 use super::log::Log;
@@ -13,19 +14,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Bytes of entries from which on a snapshot takes their place, however few they are.
+/// Log size in bytes that triggers a snapshot, regardless of the number of entries.
 const MOST: usize = 64 << 20;
 
-/// How often it is looked.
+/// Interval between maintenance rounds.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// How long a snapshot may take before it is looked again.
+/// Maximum time to wait for a snapshot in one round.
 const BUILT: Duration = Duration::from_secs(30);
 
-/// How many nodes are asked for the members each time, one after the other.
+/// Maximum number of nodes that are asked in turn for the member list in one round.
 const ASKED: usize = 3;
 
-/// Follows the members and their roles.
+/// Returns a watch of the members and their roles.
 pub(super) fn follow_members(raft: &Raft) -> watch::Receiver<Vec<Member>> {
     let mut metrics = raft.server_metrics();
     let now = |metrics: &RaftServerMetrics<u64, BasicNode>| roles(&metrics.membership_config, metrics.current_leader);
@@ -48,7 +49,7 @@ pub(super) async fn run(peer: Peer, log: Log) {
     let raft = &peer.raft;
     let mut joint = None;
     let is_over = |metrics: &RaftMetrics<u64, BasicNode>| metrics.running_state.is_err();
-    while let Err(WaitError::Timeout(..)) = raft.wait(Some(PERIOD)).metrics(is_over, "the replica stops").await {
+    while let Err(WaitError::Timeout(..)) = raft.wait(Some(PERIOD)).metrics(is_over, "replica has stopped").await {
         let seen = async {
             if log.bytes() > MOST {
                 shorten(raft).await?;
@@ -68,17 +69,18 @@ pub(super) async fn run(peer: Peer, log: Log) {
     }
 }
 
-/// Hears from the leader who is a member, and how far behind.
+/// Fetches the member list and the replication lag from the leader.
 async fn follow_leader(peer: &Peer) {
     let told = if peer.leads() { None } else { ask_for_members(peer).await };
     if peer.leads() || told.is_some() {
         peer.is_removed.send_replace(told.as_ref().is_some_and(|lags| !lags.contains_key(&peer.me)));
     }
-    // What was known may be wrong by now.
+    // Without a response, discard the previous values, which may be outdated.
     *peer.lags.lock() = told.unwrap_or_default();
 }
 
-/// Asks whoever leads, if that is another node. One that was removed does not hear who that is; others know.
+/// Requests the member list from the leader, if that is another node. A removed node gets no leader updates, so other
+/// members are asked for a redirect.
 async fn ask_for_members(peer: &Peer) -> Option<Lags> {
     let mut next: Vec<String> = peer.members().into_iter().map(|member| member.address).collect();
     next.shuffle(&mut rand::rng());
@@ -94,16 +96,17 @@ async fn ask_for_members(peer: &Peer) -> Option<Lags> {
     None
 }
 
-/// Has a snapshot take the place of all entries that were applied.
+/// Replaces all applied entries with a snapshot.
 async fn shorten(raft: &Raft) -> Result<(), Fatal<u64>> {
     let Some(applied) = raft.metrics().borrow().last_applied else { return Ok(()) };
     raft.trigger().snapshot().await?;
-    // If it takes longer, less is removed now and the rest next time.
-    let _ = raft.wait(Some(BUILT)).metrics(|metrics| metrics.snapshot >= Some(applied), "a snapshot").await;
+    // If the snapshot takes longer, the remaining entries are purged in a later round.
+    let _ = raft.wait(Some(BUILT)).metrics(|metrics| metrics.snapshot >= Some(applied), "snapshot is built").await;
     raft.trigger().purge_log(applied.index).await
 }
 
-/// A change of the voters takes two steps. A leader that dies between them leaves the second to the next one.
+/// Completes a joint-consensus membership change. It has two steps, and a leader that fails between them leaves the
+/// second to its successor.
 async fn finish_change(raft: &Raft, seen: &mut Option<u64>) -> Result<(), Fatal<u64>> {
     let metrics = raft.metrics().borrow().clone();
     metrics.running_state?;
@@ -112,13 +115,13 @@ async fn finish_change(raft: &Raft, seen: &mut Option<u64>) -> Result<(), Fatal<
         .log_id()
         .map(|at| at.index)
         .filter(|_| leads && membership.membership().get_joint_config().len() > 1);
-    // Whoever has begun it a moment ago is about to finish it.
+    // Act only if the change was already pending in the previous round. A recent one is probably still in progress.
     if half_done.is_some()
         && *seen == half_done
         && let Some(voters) = membership.membership().get_joint_config().last()
         && let Err(error) = raft.change_membership(ChangeMembers::ReplaceAllVoters(voters.clone()), true).await
     {
-        tracing::debug!(%error, "a change of the cluster's members is not finished yet");
+        tracing::debug!(%error, "could not complete a cluster membership change yet");
     }
     *seen = half_done;
     Ok(())

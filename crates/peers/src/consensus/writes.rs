@@ -1,7 +1,7 @@
-//! Commands on their way to the log: those that wait together go as one entry.
+//! Batches commands into log entries. Commands that are waiting at the same time share one entry.
 //!
-//! Invariant: whoever hands in a command hears whether it was committed, or that nobody knows. At most [`AT_ONCE`] entries are under way, and at most
-//! [`WAITING`] commands wait.
+//! Invariant: every submitter is notified that its command was committed or that the outcome is unknown. At most
+//! [`MAX_IN_FLIGHT`] entries are in flight, and at most [`QUEUE_CAPACITY`] commands are queued.
 
 use super::entry::{Batch, Command};
 use super::message::Request;
@@ -10,16 +10,17 @@ use atoll_model::{Error, ErrorKind, Result};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 
-/// Entries under way. More than one, so that the next is on its way while the last is being synced.
+/// Maximum number of entries in flight. More than one lets the next entry be sent while the previous one is being
+/// synced.
 const AT_ONCE: usize = 4;
 
-/// Bytes of an entry at most, unless a single command has more.
+/// Maximum size of an entry in bytes. A single larger command gets its own entry.
 const ENTRY: usize = 1 << 20;
 
-/// Commands that wait at most; further ones wait for room.
+/// Maximum number of queued commands. Further submitters wait for space.
 const WAITING: usize = 1024;
 
-/// The way to the log.
+/// The queue of commands for the log.
 #[derive(Clone)]
 pub(super) struct Writes(mpsc::Sender<Handed>);
 
@@ -35,10 +36,11 @@ impl Writes {
         Writes(queue)
     }
 
-    /// Has a command put into the log.
+    /// Appends a command to the log and waits until it is committed.
     ///
     /// # Errors
-    /// It is not known whether it was; `AdminShutdown`, `Io`: this replica has stopped.
+    /// After an error, the command may or may not have been committed. Returns `AdminShutdown` or `Io` if this replica
+    /// has stopped.
     pub(super) async fn write(&self, command: Command) -> Result<()> {
         let (done, answer) = oneshot::channel();
         let gone = || Error::new(ErrorKind::AdminShutdown, "this node's replica of the cluster's state is closed");
@@ -69,7 +71,7 @@ async fn take(next: &mut Option<Handed>, waiting: &mut mpsc::Receiver<Handed>) -
     }
 }
 
-/// What waits, as far as it fits into one entry. What does not is left in `next`.
+/// Collects queued commands until the entry is full. A command that does not fit is left in `next`.
 fn together(first: Handed, next: &mut Option<Handed>, waiting: &mut mpsc::Receiver<Handed>) -> Vec<Handed> {
     let mut bytes = first.command.size();
     let mut all = vec![first];
@@ -88,7 +90,7 @@ async fn pass_on(peer: &Peer, all: Vec<Handed>) {
     let (commands, answers): (Vec<_>, Vec<_>) = all.into_iter().map(|handed| (handed.command, handed.done)).unzip();
     let outcome = peer.ask_leader(&Request::Write(Batch(commands)), PATIENCE).await.map(|_| ());
     for done in answers {
-        // Whoever handed it in may be gone.
+        // The submitter may have been cancelled.
         let _ = done.send(outcome.clone());
     }
 }

@@ -1,12 +1,13 @@
-//! Whom a policy would have coordinate: the nodes whose votes count are asked side by side whether they live and how far their logs are.
+//! Makes nominations for the coordinator, by polling all voters concurrently for their liveness and log position.
 //!
-//! The failure detector alone would not do: its heartbeats are seconds apart, and it knows no positions. Who says nothing in time is left out of this
-//! nomination; who is gone, says its host, is reported to the failure detector as well.
+//! The failure detector is not sufficient, because its heartbeats are seconds apart and carry no log positions. A node
+//! that does not respond in time is excluded from this nomination. A refused connection is also reported to the failure
+//! detector.
 //!
-//! While there are writes, no two logs are equal at any moment. So whoever is behind is given time to receive what others had when they were asked;
-//! what was written since then makes nobody "out of date".
+//! Under write load, the logs are never all equal. A node that is behind therefore gets time to reach the latest
+//! position of the first poll. Later writes do not make a node "out of date".
 //!
-//! Invariant: a nomination ends after three times [`Options::inquiry`] at most, whoever is silent.
+//! Invariant: a nomination takes at most three times [`Options::inquiry`], even if nodes do not respond.
 
 use super::Options;
 use crate::consensus::Registry;
@@ -23,42 +24,44 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a node looks whether its log has reached a position.
+/// Interval at which a node checks whether its log has reached a position.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// For how long a node lets others wait for its log at a time.
+/// Maximum time that one request waits for this node's log.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// What candidates ask each other.
+/// A request between candidates.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Question {
-    /// Whether a node lives, and how far its log is: to be answered when it is at the position, or after this time at the latest. The answer is a [`Standing`].
+    /// Polls a node's liveness and log position. The node responds with a [`CandidateStatus`] once its log has reached
+    /// `at_least`, or after `within`.
     Stand { at_least: Position, within: Duration },
-    /// The coordinator is to make a nomination, and to hand over if another is nominated. The answer is the [`Nomination`].
+    /// Asks the coordinator to make a nomination, and to hand over if another node is nominated. The response is the
+    /// [`Nomination`].
     Elect(Policy),
 }
 
-/// A node that lives.
+/// The incarnation and log position of a live node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Standing {
     pub(super) run: Incarnation,
     position: Position,
 }
 
-/// A nomination, and in which run each node is that lives.
+/// A nomination, with the incarnation of each live node.
 pub(super) struct Nominated {
     pub(super) nomination: Nomination,
     runs: BTreeMap<NodeId, Incarnation>,
 }
 
 impl Nominated {
-    /// The run of the node that should be the holder.
+    /// Returns the incarnation of the nominee.
     pub(super) fn nominee(&self) -> Option<Incarnation> {
         self.runs.get(&self.nomination.nominee()?).copied()
     }
 }
 
-/// Those that may coordinate, as one of them sees them.
+/// One node's view of the nodes that may become the coordinator.
 pub(super) struct Electorate {
     pub(super) options: Options,
     pub(super) registry: Arc<dyn Registry>,
@@ -66,7 +69,8 @@ pub(super) struct Electorate {
 }
 
 impl Electorate {
-    /// Makes a nomination. `sitting` is the coordinator, if there is one; `without` were nominated and did not take it.
+    /// Makes a nomination. `incumbent` is the current coordinator, if any. `excluded` lists nodes that were already
+    /// nominated and did not take over.
     pub(super) async fn nominate(
         &self,
         policy: Policy,
@@ -91,10 +95,10 @@ impl Electorate {
         Nominated { nomination, runs: standings.into_iter().map(|(node, standing)| (node, standing.run)).collect() }
     }
 
-    /// Has a successor receive everything that this node has.
+    /// Waits until the successor's log has everything that this node's log has.
     ///
     /// # Errors
-    /// `SiteUnavailable`: not in time, or another run of it answers.
+    /// Returns `SiteUnavailable` on timeout, or if a different incarnation responds.
     pub(super) async fn catch_up(&self, successor: Incarnation) -> Result<()> {
         let until = Instant::now() + self.options.handover;
         let wanted = self.registry.position();
@@ -104,7 +108,7 @@ impl Electorate {
                 Ok(standing) if standing.position >= wanted => return Ok(()),
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::debug!(node = %successor.node, %error, "the successor does not answer");
+                    tracing::debug!(node = %successor.node, %error, "successor is not responding");
                     tokio::time::sleep(self.options.inquiry).await;
                 }
             }
@@ -112,10 +116,10 @@ impl Electorate {
         Err(Error::new(ErrorKind::SiteUnavailable, format!("node {} has not caught up", successor.node)))
     }
 
-    /// Answers for this node.
+    /// Returns this node's status once its log has reached `at_least`, or after `within`.
     ///
     /// # Errors
-    /// `AdminShutdown`: it is no member any more.
+    /// Returns `AdminShutdown` if this node is no longer a member.
     pub(super) async fn stand(&self, at_least: Position, within: Duration) -> Result<Standing> {
         let until = Instant::now() + within.min(PATIENCE);
         loop {
@@ -130,7 +134,7 @@ impl Electorate {
         }
     }
 
-    /// Those that live. Positions beyond what was the latest at first are taken for it.
+    /// Returns the status of the live nodes. Positions are capped at the latest one from the first poll.
     async fn standings(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, Standing> {
         let mut standings = self.inquire(nodes.iter().copied(), Position::default()).await;
         let latest = standings.values().map(|standing| standing.position).max().unwrap_or_default();
@@ -148,14 +152,14 @@ impl Electorate {
         let standing = |(node, answer): (NodeId, Result<Standing>)| match answer {
             Ok(standing) => Some((node, standing)),
             Err(error) => {
-                tracing::debug!(%node, %error, "left out of a nomination");
+                tracing::debug!(%node, %error, "excluding node from the nomination");
                 None
             }
         };
         answers.into_iter().filter_map(standing).collect()
     }
 
-    /// Asks a node, or this one. Without a position the answer comes at once.
+    /// Polls one node, which may be this node. With the default position, it responds immediately.
     async fn ask(&self, node: NodeId, at_least: Position, within: Duration) -> Result<Standing> {
         if node == self.members.me().node {
             return self.stand(at_least, within).await;
@@ -166,7 +170,7 @@ impl Electorate {
     }
 }
 
-/// A node as the failure detector knows it, and as it has answered just now.
+/// Builds a candidate from the failure detector's view of a node and its response to the poll.
 fn candidate(view: View, standings: &BTreeMap<NodeId, Standing>) -> Candidate {
     let standing = standings.get(&view.node);
     let state = match (standing, view.state) {

@@ -1,13 +1,16 @@
-//! Which node coordinates: the driver of [`atoll_protocol::election`].
+//! Elects the cluster coordinator by driving [`atoll_protocol::election`].
 //!
-//! The register is in the replicated state machine ([`Registry`]); this hands its changes to the machine, and has it changed as the machine
-//! wants. When there is no coordinator, the nodes are asked who lives, and a policy nominates one (`electorate.rs`). While there is one, it asks itself from time to
-//! time whether the policy would have another, and hands over to it in order.
+//! The register is stored in the replicated state machine ([`Registry`]). This module passes its changes to the
+//! election state machine and submits that machine's proposals. When there is no coordinator, the nodes are polled for
+//! liveness and a policy nominates one (`electorate.rs`). A coordinator periodically checks whether the policy prefers
+//! another node, and if so hands over gracefully.
 //!
-//! After a coordinator has died, another begins when its lease is over, a nomination was made and the register has changed.
+//! After a coordinator fails, a new one starts once the lease has expired, a nomination is made and the register is
+//! updated.
 //!
-//! Invariant: [`Coordination::holds`] says so at one node at a time, as long as clocks are no worse than taken. It looks at the clock, so it is right
-//! in a process that was stopped for a while, whose [`Coordination::role`] is still the old one.
+//! Invariant: [`Coordination::held_epoch`] returns an epoch on at most one node at a time, provided that clock rates
+//! are within the configured bound. It reads the clock, so it is correct even in a process that was paused and whose
+//! [`Coordination::role`] is outdated.
 
 mod electorate;
 
@@ -33,29 +36,30 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How a coordinator is found, and for how long it is one.
+/// Settings of the coordinator election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// How long the cluster is without a coordinator after one has died, about.
+    /// The lease duration, which is approximately the time without a coordinator after one fails.
     pub lease: Duration,
-    /// How far the rates of clocks may be from true.
+    /// Maximum error of clock rates.
     pub skew: Skew,
-    /// Who is nominated.
+    /// The nomination policy.
     pub policy: Policy,
-    /// How long a node may take to say that it lives.
+    /// Timeout for a node's response to a liveness poll.
     pub inquiry: Duration,
-    /// For the policy `raft`: the range from which each node draws how long it waits before it stands.
+    /// For the `raft` policy: the range of the random delay before a node proposes itself.
     pub timeouts: (Duration, Duration),
-    /// How often the coordinator looks whether the policy would have another.
+    /// The interval at which the coordinator checks whether the policy prefers another node.
     pub review: Duration,
-    /// For the policy `seer`: by how many hundredths another must be better than the coordinator to take its place.
+    /// For the `seer` policy: the percentage by which another node must be better than the coordinator to replace it.
     pub margin: u32,
-    /// How long a successor may take to catch up.
+    /// Maximum time for a successor to catch up.
     pub handover: Duration,
 }
 
 impl Default for Options {
-    /// A lease of 1.2 s, renewed three times in it. It outlasts the time in which the replicated register has no leader, when that one has died.
+    /// Uses a lease of 1.2 s that is renewed three times per period. It is long enough to survive a Raft leader
+    /// election.
     fn default() -> Self {
         let holder::Options { skew, handover, .. } = holder::Options::default();
         Options {
@@ -74,36 +78,37 @@ impl Default for Options {
 impl Options {
     fn holder(&self) -> holder::Options {
         let Options { lease, skew, handover, .. } = *self;
-        // Several times within a lease, so that a proposal that was lost does not cost it.
+        // Retry several times per lease, so that one lost proposal does not let the lease expire.
         holder::Options { lease, skew, retry: lease / 6, handover }
     }
 }
 
-/// What a node is to the cluster.
+/// A node's role in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It coordinates. What it does in this role carries the epoch, after the places that it reads or changes have admitted that.
+    /// This node is the coordinator. Its actions carry the epoch, which every resource that it reads or changes must
+    /// admit first.
     Coordinator {
-        /// Counts coordinators.
+        /// The coordinator's epoch.
         epoch: u64,
     },
-    /// Another does.
+    /// Another node is the coordinator.
     Follows {
-        /// Who.
+        /// The coordinator.
         node: NodeId,
-        /// Counts coordinators.
+        /// The coordinator's epoch.
         epoch: u64,
     },
-    /// Nobody does, as far as this node knows.
+    /// This node has no record of a current coordinator.
     Vacant,
 }
 
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Role::Coordinator { epoch } => write!(f, "coordinates in epoch {epoch}"),
-            Role::Follows { node, epoch } => write!(f, "follows node {node} in epoch {epoch}"),
-            Role::Vacant => f.write_str("knows no coordinator"),
+            Role::Coordinator { epoch } => write!(f, "is the coordinator in epoch {epoch}"),
+            Role::Follows { node, epoch } => write!(f, "follows coordinator {node} in epoch {epoch}"),
+            Role::Vacant => f.write_str("has no coordinator"),
         }
     }
 }
@@ -120,7 +125,7 @@ impl Role {
     }
 }
 
-/// One node's part in finding the coordinator.
+/// One node's participation in the coordinator election.
 pub struct Coordination {
     this: Weak<Coordination>,
     me: Incarnation,
@@ -131,7 +136,7 @@ pub struct Coordination {
 }
 
 impl Coordination {
-    /// Takes part from now on, until it is dropped. Needs a tokio runtime.
+    /// Starts participating in elections, until the result is dropped. Requires a tokio runtime.
     pub fn begin(options: Options, registry: Arc<dyn Registry>, members: Arc<Members>) -> Arc<Coordination> {
         let (me, alarm) = (members.me(), Alarm::new());
         let mut register = registry.register();
@@ -149,53 +154,55 @@ impl Coordination {
         coordination.electorate.members.has_elections_answered_by(coordination.this.clone());
         Alarm::set(&coordination);
         tokio::spawn(follow(coordination.this.clone(), coordination.electorate.registry.clone(), register));
-        // By `raft` whoever coordinates stays.
+        // The `raft` policy never replaces a running coordinator.
         if options.policy != Policy::Raft {
             tokio::spawn(review(coordination.this.clone(), options));
         }
         coordination
     }
 
-    /// What this node is, and each change of it. Values may be skipped, the last one never is. A coordinator that has lost its role has it again in a new
-    /// epoch only.
+    /// Returns a watch of this node's role. It may skip intermediate values, but never the latest. A coordinator that
+    /// loses its role can regain it only in a new epoch.
     pub fn role(&self) -> watch::Receiver<Role> {
         self.role.subscribe()
     }
 
-    /// The epoch in which this node coordinates now. To be asked before each thing that is done in its name.
+    /// Returns the epoch if this node is currently the coordinator. Call this before each action as the coordinator.
     pub fn holds(&self) -> Option<u64> {
         self.machine.lock().holds(self.alarm.now())
     }
 
-    /// For how long this node coordinates in any case; nothing, if it does not.
+    /// Returns the remaining time of this node's lease, or zero if it is not the coordinator.
     pub fn tenure(&self) -> Duration {
         let (machine, now) = (self.machine.lock(), self.alarm.now());
         let until = machine.holds(now).and_then(|_| machine.lease());
         until.map_or(Duration::ZERO, |until| until.since(now))
     }
 
-    /// For how long from now on nodes may still act whom earlier coordinators have let, than the one that this node knows.
+    /// Returns the remaining time for which nodes authorized by coordinators before the current one may still act.
     pub fn grace(&self) -> Duration {
         let (machine, now) = (self.machine.lock(), self.alarm.now());
         machine.grace().since(now)
     }
 
-    /// What this node leads in this epoch has broken off. If it still coordinates in it, it does so again in a new one, where what is left of the old one is refused.
+    /// Reports that this node's work as coordinator in `epoch` was interrupted. If it still holds that epoch, it
+    /// restarts in a new one, which fences the remaining work of the old one.
     pub fn has_broken_off(&self, epoch: u64) {
         self.step(Input::BrokenOff(epoch));
     }
 
-    /// Makes a nomination now, and says how each candidate scored. If another than the coordinator is nominated, it begins to hand over; that it
-    /// has is seen in [`Coordination::role`]. May be asked at any node.
+    /// Makes a nomination now and returns the scores of all candidates. If the nominee is not the coordinator, a
+    /// handover starts, whose result appears in [`Coordination::role`]. May be called on any node.
     ///
     /// # Errors
-    /// `SiteUnavailable`: the coordinator does not answer. `CoordinatorChanged`: it is another by now, which this node will hear of.
+    /// Returns `SiteUnavailable` if the coordinator does not respond, and `CoordinatorChanged` if it has been replaced
+    /// and this node has not been notified yet.
     pub async fn elect(&self, policy: Policy) -> Result<Nomination> {
         let role = *self.role.borrow();
         match role {
             Role::Follows { node, .. } => {
                 let question = wire::encode(&Question::Elect(policy))?;
-                // A nomination takes three of these at most, and the way there and back.
+                // A nomination takes at most three poll timeouts. The rest allows for the round trip.
                 let within = self.electorate.options.inquiry * 5;
                 wire::decode(&self.electorate.members.ask(node, &question, within).await?)
             }
@@ -203,27 +210,29 @@ impl Coordination {
         }
     }
 
-    /// Has another node coordinate, if this one does and there is another. Returns when it has begun to, or cannot in time. For a node that is about to leave.
+    /// Hands the coordinator role to another node, if this node has it and a successor exists. Returns when the
+    /// successor has taken over or the handover has timed out. Call this before the node leaves.
     pub async fn resign(&self) {
         let mut role = self.role();
         let Electorate { options, members, .. } = &*self.electorate;
         while let Some(epoch) = self.holds() {
             let others = self.electorate.nominate(options.policy, None, &BTreeSet::from([self.me.node])).await;
             let Some(successor) = others.nominee() else {
-                return tracing::info!(outcome = %others.nomination.outcome, "there is nobody to hand over to");
+                return tracing::info!(outcome = %others.nomination.outcome, "no node is available to take over as coordinator");
             };
             self.step(Input::HandOver(successor));
             let taken = role.wait_for(|role| matches!(role, Role::Follows { epoch: later, .. } if *later > epoch));
             tokio::select! {
                 taken = tokio::time::timeout(options.handover, taken) => {
                     if taken.is_err() {
-                        tracing::warn!(node = %successor.node, "the successor has not taken over");
+                        tracing::warn!(node = %successor.node, "successor did not take over as coordinator in time");
                     }
                     return;
                 }
-                // All nodes may be stopped at once. If this one still coordinates, it looks for another.
+                // All nodes may be stopping at the same time. If this node is still the coordinator, try another
+                // successor.
                 () = members.until_gone(successor.node) => {
-                    tracing::info!(node = %successor.node, "the successor is gone");
+                    tracing::info!(node = %successor.node, "successor stopped before taking over as coordinator");
                 }
             }
         }
@@ -233,7 +242,7 @@ impl Coordination {
         let sitting = self.holds().map(|_| self.me.node);
         let nominated = self.electorate.nominate(policy, sitting, &BTreeSet::new()).await;
         if let Some(successor) = nominated.nominee().filter(|successor| sitting.is_some() && *successor != self.me) {
-            tracing::info!(node = %successor.node, %policy, "another node is to coordinate");
+            tracing::info!(node = %successor.node, %policy, "handing over the coordinator role");
             self.step(Input::HandOver(successor));
         }
         nominated.nomination
@@ -244,7 +253,7 @@ impl Coordination {
             let mut machine = self.machine.lock();
             let now = self.alarm.now();
             let effects = machine.step(now, input);
-            // Under the lock, so that roles are told in their order.
+            // Publish the role under the lock, so that changes are published in order.
             let role = Role::of(&machine, self.me, now);
             if self.role.send_if_modified(|known| std::mem::replace(known, role) != role) {
                 tracing::info!(me = %self.me, "this node {role}");
@@ -259,28 +268,30 @@ impl Coordination {
         let (this, electorate) = (self.this.clone(), self.electorate.clone());
         match effect {
             Effect::Propose(proposal) => drop(tokio::spawn(propose(electorate, proposal))),
-            // The role says so.
+            // These are already published through the role.
             Effect::Begin { .. } | Effect::Stop { .. } => {}
             Effect::Nominate { question, without } => {
                 drop(tokio::spawn(nominate(this, electorate, question, without)));
             }
             Effect::CatchUp(successor) => drop(tokio::spawn(catch_up(this, electorate, successor))),
             Effect::HandOverFailed(successor) => {
-                tracing::warn!(node = %successor.node, "it did not catch up in time: this node goes on coordinating");
+                tracing::warn!(node = %successor.node, "successor did not catch up in time; this node remains the coordinator");
             }
         }
     }
 }
 
-/// Proposals under way are bounded, as each ends when the lease would and the machine makes one per retry.
+/// Submits a proposal. Few are in flight at once, because each times out after one lease and the state machine makes
+/// one per retry interval.
 async fn propose(electorate: Arc<Electorate>, proposal: Proposal) {
     let proposed = tokio::time::timeout(electorate.options.lease, electorate.registry.propose(proposal)).await;
     if let Ok(Err(error)) = proposed {
-        tracing::debug!(%error, "a proposal for the coordinator's register");
+        tracing::debug!(%error, "could not submit a proposal for the coordinator's register");
     }
 }
 
-/// Says who should fill a vacancy. While too few live for that, it looks again, until the machine asks anew.
+/// Makes a nomination for a vacancy. While fewer nodes than a quorum are alive, it retries until the state machine's
+/// next request is due.
 async fn nominate(this: Weak<Coordination>, electorate: Arc<Electorate>, question: u64, without: BTreeSet<NodeId>) {
     let Options { lease, inquiry, policy, .. } = electorate.options;
     let asks_anew = Instant::now() + lease;
@@ -298,13 +309,13 @@ async fn nominate(this: Weak<Coordination>, electorate: Arc<Electorate>, questio
 async fn catch_up(this: Weak<Coordination>, electorate: Arc<Electorate>, successor: Incarnation) {
     match (electorate.catch_up(successor).await, this.upgrade()) {
         (Ok(()), Some(this)) => this.step(Input::CaughtUp(successor)),
-        // The machine goes on by itself when the time for it is over.
-        (Err(error), _) => tracing::debug!(%error, "a hand-over"),
+        // The state machine abandons the handover when it times out.
+        (Err(error), _) => tracing::debug!(%error, "coordinator handover failed"),
         (Ok(()), None) => {}
     }
 }
 
-/// Hands on what becomes of the register.
+/// Passes register changes to the state machine.
 async fn follow(this: Weak<Coordination>, registry: Arc<dyn Registry>, mut changes: watch::Receiver<Option<Register>>) {
     while changes.changed().await.is_ok() {
         let register = *changes.borrow_and_update();
@@ -315,7 +326,7 @@ async fn follow(this: Weak<Coordination>, registry: Arc<dyn Registry>, mut chang
     }
 }
 
-/// Has a coordinator yield when the policy would have another.
+/// Periodically makes the coordinator hand over if the policy prefers another node.
 async fn review(this: Weak<Coordination>, options: Options) {
     loop {
         tokio::time::sleep(options.review).await;
@@ -340,14 +351,14 @@ impl Driver for Coordination {
     }
 }
 
-/// What others ask about elections, by way of [`Members`].
+/// Handles election requests from peers, which arrive through [`Members`].
 #[dyn_async]
 impl Answerer for Coordination {
     async fn answer(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
         match wire::decode(&question)? {
             Question::Stand { at_least, within } => wire::encode(&self.electorate.stand(at_least, within).await?),
             Question::Elect(_) if self.holds().is_none() => {
-                Err(Error::new(ErrorKind::CoordinatorChanged, "this node does not coordinate any more"))
+                Err(Error::new(ErrorKind::CoordinatorChanged, "this node is no longer the coordinator"))
             }
             Question::Elect(policy) => wire::encode(&self.elect_here(policy).await),
         }

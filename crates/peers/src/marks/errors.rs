@@ -1,6 +1,6 @@
-//! The errors that tell an operator about stale stores.
+//! The errors that report stale stores to an operator.
 //!
-//! Invariant: each error names the node concerned and the next step.
+//! Invariant: each error names the affected node and the next step.
 
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId};
 
@@ -14,8 +14,8 @@ pub(super) fn diverged(node: NodeId, peer: NodeId) -> Error {
     let message = format!("this node has stopped serving because node {node} has run with an outdated data directory");
     Error::new(ErrorKind::CannotConnectNow, message)
         .detail(format!(
-            "This node and node {peer} know different histories of node {node}, so each may hold commits that the \
-             other lacks."
+            "This node and node {peer} have different histories of node {node}, so each may hold commits that the \
+other lacks."
         ))
         .hint(
             "Stop all nodes and decide which history to keep: see \"Lost and restored disks\" in the manual. No data \
@@ -27,7 +27,7 @@ pub(super) fn second_cluster(me: NodeId, ours: ClusterId, theirs: ClusterId, cal
     let message = format!("this node has stopped serving because another cluster has a node {me} at its address");
     Error::new(ErrorKind::CannotConnectNow, message)
         .detail(format!(
-            "This node founded cluster {ours}, but node {caller} of cluster {theirs} calls it as a member."
+            "This node created cluster {ours}, but node {caller} of cluster {theirs} considers it a member."
         ))
         .hint(format!(
             "To rejoin that cluster, start this node with an empty data directory and --join {address}. To keep the \

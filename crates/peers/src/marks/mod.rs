@@ -1,8 +1,8 @@
 //! The driver of [`atoll_protocol::marks`]: stores this node's high-water mark and compares marks with its peers.
 //!
-//! Marks travel outside Raft, because a node must know whether its store is current before it votes.
+//! Marks are exchanged outside Raft, because a node must verify that its store is current before it votes.
 //!
-//! Invariant: this node's mark is durable before any peer hears of it.
+//! Invariant: this node's mark is durable before it is sent to any peer.
 
 mod errors;
 mod state;
@@ -27,32 +27,32 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often the mark advances. A rollback by less than this can go unnoticed.
+/// Interval at which the mark advances. A rollback by less than this may go undetected.
 pub const MARK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a node that knows no peers listens for a cluster that counts it as a member.
+/// Time for which a node without peers waits to be contacted by a cluster that has it as a member.
 pub const LISTEN_TIME: Duration = Duration::from_secs(1);
 
-/// How long a comparison with a peer entitles it to send requests.
+/// Time for which a peer may send requests after marks were compared with it.
 const COMPARISON_TTL: Duration = Duration::from_secs(6);
 
-/// The pause between two rounds of calls.
+/// Interval between two rounds of calls.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The timeout where a request or a shutdown waits for the comparison.
+/// Timeout for a comparison that delays a request or a shutdown.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The name of the record in the store.
 const RECORD: &str = "marks";
 
-/// This node's high-water marks. It has to answer [`Service::Marks`].
+/// This node's high-water marks. It must be registered as the handler of [`Service::Marks`].
 pub struct Marks {
     store: Arc<Store>,
     records: Records,
     transport: Arc<dyn Transport>,
-    /// Addresses to call while the node has no run, besides those of the members.
+    /// Addresses to call in addition to the members, until the node's incarnation has started.
     seeds: Vec<String>,
     state: Mutex<State>,
     /// The members according to Raft, once it runs.
@@ -65,10 +65,10 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// Reads the marks of a store.
+    /// Reads the marks from a store.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`: the store belongs to another node; those of the store.
+    /// Returns `NotInPrerequisiteState` if the store belongs to another node. Also fails if the store cannot be read.
     pub fn open(
         me: NodeId,
         store: &Arc<Store>,
@@ -96,7 +96,7 @@ impl Marks {
         let (is_alone, generation) = self
             .with_state(|state| (state.cluster.is_some() && state.peers().is_empty(), state.record.table.generation()));
         if is_alone {
-            // The store may be a copy from before the other nodes joined.
+            // The store may be a backup from before the other nodes joined.
             sleep(LISTEN_TIME).await;
         }
         self.compare_all(false, RPC_TIMEOUT).await;
@@ -104,17 +104,17 @@ impl Marks {
         tokio::spawn(run(Arc::downgrade(self)));
     }
 
-    /// The cluster that this node belongs to or is joining.
+    /// Returns the cluster that this node belongs to or is joining.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.state.lock().cluster
     }
 
-    /// The members of the cluster, as far as this node knows.
+    /// Returns the last known members of the cluster.
     pub fn roster(&self) -> Roster {
         self.state.lock().roster.clone()
     }
 
-    /// The phase of this node's store.
+    /// Returns the phase of this node's store.
     pub fn phase(&self) -> Phase {
         self.state.lock().record.table.phase()
     }
@@ -124,7 +124,7 @@ impl Marks {
         self.state.lock().record.table.is_stale()
     }
 
-    /// The voters that keep this node from a verdict: those whose stores are stale or empty, and those that have not
+    /// Returns the voters that prevent a verdict: those whose stores are stale or empty, and those that have not
     /// responded.
     pub fn missing_voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
         self.state.lock().missing_voters()
@@ -135,7 +135,7 @@ impl Marks {
         self.state.lock().compared.get(&peer).is_some_and(|at| at.elapsed() < COMPARISON_TTL)
     }
 
-    /// The verdict about this node's store, if there is one yet.
+    /// Returns the verdict on this node's store, if there is one yet.
     pub fn verdict(&self) -> Option<Verdict> {
         self.state.lock().verdict
     }
@@ -145,12 +145,12 @@ impl Marks {
         self.wait_for(|state| state.verdict).await
     }
 
-    /// The cluster that has called this node as one of its members while the node had no cluster.
+    /// Returns the cluster that contacted this node as one of its members while the node had no cluster.
     pub fn caller(&self) -> Option<FormerCluster> {
         self.state.lock().caller.clone()
     }
 
-    /// Waits until a cluster calls this node as one of its members. Only for a node without a cluster.
+    /// Waits until a cluster contacts this node as one of its members. Call this only on a node without a cluster.
     pub async fn wait_for_caller(&self) -> FormerCluster {
         self.wait_for(|state| state.caller.clone()).await
     }
@@ -160,40 +160,41 @@ impl Marks {
         self.wait_for(|state| state.conflict.clone()).await
     }
 
-    /// The cluster that this node has begun to rejoin.
+    /// Returns the cluster that this node has started to rejoin.
     pub fn rejoins(&self) -> Option<FormerCluster> {
         self.state.lock().record.rejoins.clone()
     }
 
-    /// Records that this node founds a cluster.
+    /// Records that this node is creating a cluster.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be written.
     pub async fn begin_founding(&self, cluster: ClusterId) -> Result<()> {
         self.update(|record| record.is_founder = true).await?;
         self.state.lock().cluster = Some(cluster);
         Ok(())
     }
 
-    /// Records that this node joins a cluster without any consensus state.
+    /// Records that this node is joining a cluster without any consensus state.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be written.
     pub async fn begin_joining(&self, cluster: Option<ClusterId>) -> Result<()> {
         self.update(|record| record.table.begin_joining()).await?;
         self.state.lock().cluster = cluster;
         Ok(())
     }
 
-    /// Discards everything in a stale store that the node had promised to others: its Raft state and its share of the
-    /// timestamp service. Rows stay. `caller` is the cluster to rejoin; `None` means the store's own.
+    /// Discards the state in a stale store that other nodes rely on: the Raft state and the timestamp server's limit.
+    /// Rows are retained. `caller` is the cluster to rejoin, or `None` for the store's own.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be written.
     pub async fn begin_rejoining(&self, caller: Option<FormerCluster>) -> Result<()> {
         let former = caller.or_else(|| self.state.lock().former_cluster());
         let former = former.ok_or_else(|| Error::internal("a node without a cluster cannot rejoin one"))?;
-        // In this order, a crash at any point leaves a store that is either still stale or knows whom to rejoin.
+        // In this order, a crash at any point leaves a store that is either still stale or has a record of the cluster
+        // to rejoin.
         self.update(|record| record.rejoins = Some(former.clone())).await?;
         timestamps::retire(&self.records).await?;
         StoredState::erase(&self.store).await?;
@@ -201,20 +202,20 @@ impl Marks {
         self.begin_joining(Some(former.id)).await
     }
 
-    /// Takes the members of the cluster from Raft from now on.
+    /// Uses Raft's member list from now on.
     pub fn follow(&self, consensus: &Consensus) {
         self.members.get_or_init(|| consensus.changes());
     }
 
-    /// Begins this node's run once it is a member, and sends the new mark to its peers. `index` is the last entry of
-    /// the cluster's log that the node has applied.
+    /// Starts this node's incarnation once it is a member, and sends the new mark to its peers. `index` is the last
+    /// entry of the cluster's log that the node has applied.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be written.
     pub async fn begin_run(&self, cluster: ClusterId, index: u64) -> Result<Run> {
         self.state.lock().cluster = Some(cluster);
         if self.phase() == Phase::Joining {
-            // The peers know the number of the last run with the previous store.
+            // Get the number of the previous store's last incarnation from the peers.
             self.compare_all(false, RPC_TIMEOUT).await;
         }
         let last_run = self.state.lock().record.table.last_run();
@@ -235,12 +236,12 @@ impl Marks {
     /// Records that the catalog relies on no stale replica in this store.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be written.
     pub async fn rebuilt(&self) -> Result<()> {
         self.update(|record| record.table.rebuilt()).await
     }
 
-    /// Records the last mark of an orderly stop, and sends it to the peers.
+    /// Records the final mark of a clean shutdown and sends it to the peers.
     pub async fn stop(&self) {
         self.advance().await;
         self.state.lock().is_running = false;
@@ -248,10 +249,10 @@ impl Marks {
     }
 
     /// Checks that a member may send requests. After a network partition, this compares marks before the first request
-    /// is served, so that two sides with different pasts cannot overwrite each other.
+    /// is served, so that two sides with diverged histories cannot overwrite each other.
     ///
     /// # Errors
-    /// `SiteUnavailable`: the marks could not be compared; the conflict, if there is one.
+    /// Returns `SiteUnavailable` if the marks could not be compared, or the conflict if there is one.
     pub async fn admit(&self, peer: NodeId) -> Result<()> {
         if self.is_admitted(peer)? {
             return Ok(());
@@ -288,7 +289,7 @@ impl Marks {
         }
     }
 
-    /// Changes the state, after bringing its members up to date.
+    /// Refreshes the member list and then applies `change` to the state.
     fn with_state<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let roster = self.members.get().map(|members| Roster::of(&members.borrow()));
         let mut state = self.state.lock();
@@ -300,7 +301,7 @@ impl Marks {
         result
     }
 
-    /// Applies a change to the stored record first, and then to the one that reports are made from.
+    /// Applies a change to the stored record first, and then to the in-memory record that reports are built from.
     async fn update(&self, change: impl Fn(&mut Record)) -> Result<()> {
         let _one_at_a_time = self.writing.lock().await;
         let mut record = {
@@ -315,7 +316,7 @@ impl Marks {
         written.map(|()| change(&mut state.record))
     }
 
-    /// Advances this node's mark if it runs, and stores what it has learned about the others.
+    /// Advances this node's mark if it is running, and stores the marks received from its peers.
     async fn advance(&self) {
         let (ticks, is_dirty) = self.with_state(|state| (state.is_running && state.conflict.is_none(), state.is_dirty));
         let written = match (ticks, is_dirty) {
@@ -341,7 +342,8 @@ impl Marks {
             let seeds: Vec<_> = seeds.map(|seed| (None, seed.clone())).collect();
             let last_contact = |(peer, _): &(NodeId, String)| state.compared.get(peer).copied();
             peers.sort_by_key(last_contact);
-            // One more than are due, so that a founder with an empty store hears from its cluster within a moment.
+            // Call one more peer than is due, so that a founder with an empty store is contacted by its cluster
+            // promptly.
             peers.truncate(peers.partition_point(|peer| last_contact(peer) <= Some(since)) + 1);
             peers.into_iter().map(|(peer, address)| (Some(peer), address)).chain(seeds).collect()
         });
@@ -367,7 +369,7 @@ impl Marks {
     }
 }
 
-/// Advances the mark every [`MARK_INTERVAL`]. In between, it retries the peers that have not heard of it.
+/// Advances the mark every [`MARK_INTERVAL`]. In between, it retries the peers that have not received the new mark.
 async fn run(marks: Weak<Marks>) {
     let mut advanced = Instant::now();
     loop {

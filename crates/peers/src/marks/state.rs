@@ -1,6 +1,6 @@
-//! What a node knows about high-water marks: its stored record, and what its peers have reported since it started.
+//! A node's high-water mark state: its stored record, and the reports received from peers since it started.
 //!
-//! Invariant: reports of other clusters never change the mark table.
+//! Invariant: reports from other clusters never change the mark table.
 
 use super::errors;
 use crate::consensus::{Member, StoredState};
@@ -31,9 +31,9 @@ impl Roster {
 /// A cluster that counts this node as a member, although the store has no consensus state of it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FormerCluster {
-    /// Its id.
+    /// The cluster's ID.
     pub id: ClusterId,
-    /// Its members.
+    /// The cluster's members.
     pub roster: Roster,
 }
 
@@ -41,13 +41,13 @@ pub struct FormerCluster {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) table: MarkTable,
-    /// Set until the node has rejoined, so that a restart does not found a new cluster.
+    /// Set until the node has rejoined, so that a restart does not create a new cluster.
     pub(super) rejoins: Option<FormerCluster>,
-    /// The node founded its cluster, which is a mistake if another cluster already had a member with its id.
+    /// True if the node created its cluster. That was a mistake if another cluster already had a member with its ID.
     pub(super) is_founder: bool,
 }
 
-/// The only message: both the request and the response.
+/// The only message of the protocol, used as both the request and the response.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Report {
     from: NodeId,
@@ -56,36 +56,36 @@ pub(super) struct Report {
     cluster: Option<ClusterId>,
     roster: Roster,
     histories: Histories,
-    /// The sender has consensus state that is not known to be stale.
+    /// True if the sender has consensus state that is not known to be stale.
     is_witness: bool,
-    /// The receiver stores the histories before it responds.
+    /// True if the receiver must store the histories before it responds.
     pub(super) flush: bool,
 }
 
 pub(super) struct State {
     pub(super) record: Record,
-    /// The record differs from the stored one.
+    /// True if the record differs from the stored one.
     pub(super) is_dirty: bool,
     pub(super) cluster: Option<ClusterId>,
     /// The members according to this node's consensus state.
     pub(super) roster: Roster,
-    /// The members according to the last witness, which may know of changes that this node has missed.
+    /// The members according to the last witness, which may include changes that this node has missed.
     reported: Roster,
     witnesses: BTreeSet<NodeId>,
     /// When marks were last compared with each peer.
     pub(super) compared: BTreeMap<NodeId, Instant>,
-    /// Final once it is set.
+    /// The verdict, which is final once it is set.
     pub(super) verdict: Option<Verdict>,
-    /// This process has begun its run, so its mark advances.
+    /// True once this process has started its incarnation, so that its mark advances.
     pub(super) is_running: bool,
     pub(super) caller: Option<FormerCluster>,
-    /// Why this node must stop serving.
+    /// The reason why this node must stop serving.
     pub(super) conflict: Option<Error>,
 }
 
 impl State {
     pub(super) fn new(me: NodeId, record: Option<Record>, stored: &StoredState) -> Result<State> {
-        // What a failed attempt to join has learned does not apply to the next cluster.
+        // The marks from a failed attempt to join do not apply to the next cluster.
         let record = record.filter(|record| stored.cluster().is_some() || record.rejoins.is_some());
         let record = record.unwrap_or_else(|| Record { table: MarkTable::new(me), rejoins: None, is_founder: false });
         if record.table.node() != me {
@@ -110,7 +110,7 @@ impl State {
         self.record.table.node()
     }
 
-    /// The other members and their addresses.
+    /// Returns the other members and their addresses.
     pub(super) fn peers(&self) -> BTreeMap<NodeId, String> {
         let mut peers = self.roster.addresses.clone();
         if !self.is_running {
@@ -133,10 +133,10 @@ impl State {
         }
     }
 
-    /// Takes a peer's report into account.
+    /// Processes a peer's report.
     pub(super) fn receive(&mut self, report: Report) {
         let Some(theirs) = report.cluster else {
-            // An empty store has no past that could conflict, and its node must be able to join.
+            // An empty store has no history that could conflict, and its node must be able to join.
             self.witnesses.remove(&report.from);
             self.compared.insert(report.from, Instant::now());
             return;
@@ -167,7 +167,7 @@ impl State {
         }
         self.is_dirty |= self.record.table != before;
         self.compared.insert(report.from, Instant::now());
-        // The sender may not know yet that its store is stale.
+        // The sender may not have detected yet that its store is stale.
         let is_behind = report.histories.get(&report.from) != self.record.table.histories().get(&report.from);
         if report.is_witness && !is_behind {
             self.witnesses.insert(report.from);
@@ -180,14 +180,15 @@ impl State {
         }
     }
 
-    /// A peer runs a release without marks. It knows nothing against this store, and must not block an upgrade.
+    /// Counts a peer whose release has no marks as a witness. It has no evidence against this store, and must not block
+    /// an upgrade.
     pub(super) fn receive_unsupported(&mut self, peer: NodeId) {
         self.witnesses.insert(peer);
         self.compared.insert(peer, Instant::now());
     }
 
-    /// Decides about the store if enough voters have reported. Call it only after trying all peers: the one that
-    /// knows the newest mark may be the slowest to respond.
+    /// Sets the verdict if enough voters have reported. Call this only after trying all peers, because the one with the
+    /// newest mark may be the slowest to respond.
     pub(super) fn decide(&mut self) {
         if self.verdict.is_some() || self.conflict.is_some() || self.record.table.phase() == Phase::Joining {
             return;
@@ -196,13 +197,13 @@ impl State {
         self.verdict = decide(&self.roster).or_else(|| decide(&self.reported));
     }
 
-    /// The cluster that this node has to rejoin because its store is stale.
+    /// Returns the cluster that this node must rejoin because its store is stale.
     pub(super) fn former_cluster(&self) -> Option<FormerCluster> {
         let roster = Roster { addresses: self.peers(), voters: self.reported.voters.clone() };
         Some(FormerCluster { id: self.cluster?, roster })
     }
 
-    /// The voters that have reported but are stale or empty themselves, and those that have not reported.
+    /// Returns the voters that have reported but are stale or empty themselves, and those that have not reported.
     pub(super) fn missing_voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
         let others = self.roster.voters.iter().copied().filter(|node| *node != self.me());
         others.filter(|node| !self.witnesses.contains(node)).partition(|node| self.compared.contains_key(node))

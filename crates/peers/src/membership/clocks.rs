@@ -1,9 +1,12 @@
-//! Whether this node's clock is right: what time it is at another node comes with the answer to each message to it, and half of the round trip is how
-//! old that is (Cristian, *Probabilistic clock synchronization*, Distributed Computing 3, 1989).
+//! Detects that this node's wall clock is wrong. The response to each membership message contains the peer's time,
+//! which is corrected by half the round trip (Cristian, *Probabilistic clock synchronization*, Distributed Computing 3,
+//! 1989).
 //!
-//! Nothing that the cluster promises rests on these clocks. But `now()` is wrong where one is off, and certificates do not hold there.
+//! No guarantee of the cluster depends on wall clocks. However, a node with a wrong clock returns wrong values for
+//! `now()` and may reject valid certificates.
 //!
-//! Invariant: a node is compared with most of the others, so it is not told of because one of them is off.
+//! Invariant: a node compares its clock with the median of its peers, so a single wrong peer does not trigger a
+//! warning.
 
 use crate::wire;
 use atoll_model::{NodeId, Result};
@@ -13,57 +16,57 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
-/// From where on a clock is off, in milliseconds: more than any round trip explains.
+/// Offset in milliseconds above which a clock counts as wrong. It exceeds any plausible round-trip error.
 const OFF: i64 = 5000;
 
-/// Below which one that was off is right again.
+/// Offset in milliseconds below which a wrong clock counts as correct again.
 const RIGHT: i64 = 2000;
 
 const HINT: &str =
-    "Set it, and let NTP keep it right (chrony or systemd-timesyncd). Until then now() is wrong at this node.";
+    "Set the clock and synchronize it with NTP (chrony or systemd-timesyncd). Until then, now() is wrong on this node.";
 
-/// The clocks of the others, seen from here.
+/// Monitors the offsets between the peers' clocks and this node's.
 #[derive(Debug)]
 pub(super) struct Clocks {
-    /// For how long this node's clock has to be off: by then all others have been heard, and not only the first.
+    /// The time for which the clock must be wrong before a warning, long enough for all peers to have responded.
     all: Duration,
     seen: Mutex<Seen>,
 }
 
 #[derive(Debug, Default)]
 struct Seen {
-    /// By how many milliseconds each was ahead when last heard.
+    /// The last measured offset of each peer in milliseconds, positive if the peer is ahead.
     ahead: BTreeMap<NodeId, i64>,
-    /// Since when this node's clock is off.
+    /// The time since which this node's clock has been wrong.
     off: Option<Instant>,
-    /// The log says so.
+    /// True if the warning has been logged.
     is_told: bool,
 }
 
-/// What time it is here, for another node.
+/// Encodes this node's current time for a peer.
 ///
 /// # Errors
-/// None that there is a cause for.
+/// Fails only if encoding fails, which cannot happen in practice.
 pub(super) fn answer() -> Result<Bytes> {
     wire::encode(&now())
 }
 
-/// Milliseconds since 1970.
+/// Returns the Unix time in milliseconds.
 fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
 impl Clocks {
-    /// For nodes that send each other a heartbeat so often.
+    /// Creates a monitor for a cluster with the given heartbeat interval.
     pub(super) fn new(heartbeat: Duration) -> Clocks {
-        // Until all have been sent one that they could answer, and some time for that.
+        // Allow one heartbeat round, plus time for the responses.
         Clocks { all: heartbeat * 3 / 2, seen: Mutex::default() }
     }
 
-    /// Takes note of a node's answer, which came so long after the question.
+    /// Records the time in a peer's response, which arrived `after` the request was sent.
     pub(super) fn heard(&self, node: NodeId, answer: &[u8], after: Duration) {
-        // Nodes of earlier versions do not say it.
+        // Older versions do not send their time.
         let Ok(there) = wire::decode::<i64>(answer) else { return };
         let aged = i64::try_from(after.as_millis() / 2).unwrap_or(i64::MAX);
         let mut seen = self.seen.lock();
@@ -75,14 +78,14 @@ impl Clocks {
                 let side = if others < 0 { "ahead of" } else { "behind" };
                 tracing::warn!(hint = HINT, "this node's clock is {off:?} {side} those of the other nodes");
             }
-            Some(false) => tracing::info!("this node's clock is right again"),
+            Some(false) => tracing::info!("this node's clock is in sync again"),
             None => {}
         }
     }
 }
 
 impl Seen {
-    /// By how much most of the others are ahead: the median, and of two in the middle the one that is nearer to this node.
+    /// Returns the median offset of the peers. Of two middle values, it uses the one closer to zero.
     fn others(&self) -> i64 {
         let mut ahead: Vec<i64> = self.ahead.values().copied().collect();
         ahead.sort_unstable();
@@ -90,7 +93,8 @@ impl Seen {
         middle.iter().filter_map(|at| ahead.get(*at).copied()).min_by_key(|ahead| ahead.abs()).unwrap_or(0)
     }
 
-    /// Whether this node's clock is off, and has been for so long, if that is news.
+    /// Returns `Some(true)` when the clock has been wrong for `min_duration`, `Some(false)` when it is correct again,
+    /// and `None` if nothing changed.
     fn judge(&mut self, now: Instant, long: Duration) -> Option<bool> {
         let is_off = self.others().abs() > if self.is_told { RIGHT } else { OFF };
         let since = if is_off { *self.off.get_or_insert(now) } else { now };
@@ -116,7 +120,7 @@ mod tests {
     fn a_node_is_compared_with_most_of_the_others() {
         for (others, expected) in [
             (&[][..], 0),
-            // Of two nodes nobody knows which is right.
+            // With two nodes, it is impossible to tell which clock is right.
             (&[HOUR], HOUR),
             (&[10, HOUR], 10),
             (&[-HOUR, -HOUR - 3], -HOUR),
@@ -136,7 +140,7 @@ mod tests {
             seen.judge(began + after, ALL)
         };
         let told = [
-            // It was only compared with the first that was heard.
+            // So far, only the first peer to respond has been measured.
             (HOUR, Duration::ZERO, None),
             (0, ALL / 2, None),
             (HOUR, ALL, None),

@@ -1,7 +1,6 @@
-//! What a node measures of itself: how busy its processors are, and how long a small change takes to be durable. The election's policy `seer`
-//! rests on both.
+//! Measures a node's CPU load and the latency of a small durable write. The `seer` election policy uses both.
 //!
-//! Invariant: it costs one small write per [`PERIOD`], whatever else happens.
+//! Invariant: measuring costs exactly one small write per [`PERIOD`].
 
 use super::Members;
 use crate::records::Records;
@@ -13,16 +12,17 @@ use std::sync::Weak;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often it is measured.
+/// Interval between measurements.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// Writes of which the fastest counts: the others have waited for what was written beside them, and that is part of the load.
+/// Number of recent writes of which the fastest is reported. Slower ones waited for concurrent writes, which is already
+/// counted as load.
 const WRITES: usize = 8;
 
 /// The name of the record that is written.
 const PROBE: &str = "probe";
 
-/// Tells the others, until this run is over.
+/// Reports measurements until this incarnation ends.
 pub(super) async fn run(members: Weak<Members>, records: Records) {
     let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get) as f64;
     let mut writes = VecDeque::with_capacity(WRITES);
@@ -46,7 +46,7 @@ pub(super) async fn run(members: Weak<Members>, records: Records) {
     }
 }
 
-/// What all threads of this process have used.
+/// Returns the CPU time used by all threads of this process.
 fn processor_time() -> Duration {
     clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from)
 }

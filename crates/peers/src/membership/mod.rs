@@ -1,11 +1,13 @@
-//! Who is there, and who lives: the driver of [`atoll_protocol::membership`].
+//! Tracks the cluster's nodes and their liveness by driving [`atoll_protocol::membership`].
 //!
-//! One message is one question on [`Service::Membership`], with a deadline of its own and an answer that only says what time it is there. What the machine has to say to a
-//! question comes as a question in turn. The time that a message takes is the round trip to its node; "nobody listens there" is passed on.
+//! Each protocol message is sent as one request to [`Service::Membership`], with its own deadline. The response
+//! contains only the receiver's wall-clock time. A protocol-level reply is sent as a separate request. The duration of
+//! each request is reported as the round-trip time to its node, and a refused connection is reported to the state
+//! machine.
 //!
-//! The same service carries what nodes ask each other about elections ([`crate::coordinator`]), as bytes that mean nothing here.
+//! The same service carries election requests ([`crate::coordinator`]) as opaque bytes.
 //!
-//! Invariant: the machine never waits for a message, nor a message for another.
+//! Invariant: the state machine never waits for a message, and no message waits for another.
 
 mod clocks;
 mod measure;
@@ -35,39 +37,39 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use traffic::Traffic;
 
-/// For how long a message is under way at most.
+/// Timeout for sending one message.
 const DEADLINE: Duration = Duration::from_secs(1);
 
-/// What is asked by [`Service::Membership`].
+/// A request to [`Service::Membership`].
 #[derive(Debug, Serialize, Deserialize)]
 enum Question {
-    /// A message of the machine.
+    /// A message of the membership protocol.
     Message(Message),
-    /// Something about elections, and so is the answer.
+    /// An opaque election request. The response is opaque too.
     Election(Vec<u8>),
 }
 
-/// Who a node is to others.
+/// The identity that a node presents to its peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The cluster that it belongs to.
+    /// The node's cluster.
     pub cluster: ClusterId,
-    /// The node.
+    /// The node's ID.
     pub node: NodeId,
-    /// This run of it.
+    /// The node's current incarnation.
     pub run: Run,
-    /// Where others reach it, as `host:port`.
+    /// The address at which peers reach the node, as `host:port`.
     pub address: String,
 }
 
 impl Identity {
-    /// The node in this run.
+    /// Returns the node ID together with the incarnation number.
     pub fn incarnation(&self) -> Incarnation {
         Incarnation { node: self.node, run: self.run.number }
     }
 }
 
-/// The nodes of a cluster, as one of them sees them.
+/// One node's view of the cluster's members.
 pub struct Members {
     this: Weak<Members>,
     identity: Identity,
@@ -82,8 +84,9 @@ pub struct Members {
 }
 
 impl Members {
-    /// Begins to look for the cluster at the addresses given, and goes on until it is found. Needs a tokio runtime. Have it answer for
-    /// [`Service::Membership`] at once, as others take a node where nobody listens for dead.
+    /// Starts the membership protocol and contacts the `seeds` until the cluster is found. Requires a tokio runtime.
+    /// Register the result as the handler of [`Service::Membership`] immediately, because peers treat a node that
+    /// refuses connections as dead.
     pub fn begin(
         options: Options,
         transport: Arc<dyn Transport>,
@@ -110,32 +113,32 @@ impl Members {
         members
     }
 
-    /// This node, in this run.
+    /// Returns this node's incarnation.
     pub fn me(&self) -> Incarnation {
         self.identity.incarnation()
     }
 
-    /// All nodes that are known: this one first, and those included that have left.
+    /// Returns all known nodes, starting with this one and including those that have left.
     pub fn views(&self) -> Vec<View> {
         let machine = self.machine.lock();
         machine.nodes(self.alarm.now()).collect()
     }
 
-    /// Whether a node has been heard of late.
+    /// Returns true if the failure detector considers the node alive.
     pub fn is_alive(&self, node: NodeId) -> bool {
         self.is_in(node, State::Alive)
     }
 
-    /// Whether a node has said goodbye, and was not started again.
+    /// Returns true if the node has left and has not restarted.
     pub fn has_left(&self, node: NodeId) -> bool {
         self.is_in(node, State::Left)
     }
 
-    /// Resolves when a node has said goodbye, or is found to be down.
+    /// Waits until the node has left or is marked as down.
     pub async fn until_gone(&self, node: NodeId) {
         let mut changes = self.changes();
         while !self.has_left(node) && !self.is_in(node, State::Down) {
-            // The sender is part of this, so it lives.
+            // The sender is a field of `self`, so this cannot fail.
             let _ = changes.changed().await;
         }
     }
@@ -144,66 +147,69 @@ impl Members {
         self.views().iter().any(|view| view.node == node && view.state == state)
     }
 
-    /// Where another node listens.
+    /// Returns the address of another node.
     ///
     /// # Errors
-    /// `SiteUnavailable`: it is not known.
+    /// Returns `SiteUnavailable` if the node is unknown.
     pub fn address(&self, node: NodeId) -> Result<String> {
-        let unknown = || Error::new(ErrorKind::SiteUnavailable, format!("node {node} has not been heard of"));
+        let unknown = || Error::new(ErrorKind::SiteUnavailable, format!("address of node {node} is not known"));
         self.machine.lock().address(node).map(|address| address.0.clone()).ok_or_else(unknown)
     }
 
-    /// Is told when something else is believed of a node than before: a state, or another run.
+    /// Returns a watch that is notified when a node's state or incarnation changes.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    /// What this node measures of itself, for others to know.
+    /// Sets the load statistics that this node reports to its peers.
     pub fn tell(&self, told: Told) {
         self.step(Input::Tell(told));
     }
 
-    /// Has this node tell how busy it is, and how long its store takes to write, until this run is over. Needs a tokio runtime.
+    /// Starts to measure and report this node's load and write latency, until this incarnation ends. Requires a tokio
+    /// runtime.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be opened.
     pub fn measure(&self, store: &Arc<Store>) -> Result<()> {
         let records = Records::open(store)?;
         tokio::spawn(measure::run(self.this.clone(), records));
         Ok(())
     }
 
-    /// An operator says that a node, in the run that is known, will not come back.
+    /// Permanently removes a node's current incarnation, at an operator's request.
     pub fn remove(&self, node: NodeId) {
         self.step(Input::Remove(node));
     }
 
-    /// Leaves the cluster for good with this run, and returns when others know, or cannot be told. A later run can join again. See [`Run::end`].
+    /// Makes this incarnation leave the cluster. Returns when the peers have acknowledged or cannot be reached. A later
+    /// incarnation can rejoin. See [`Run::end`].
     pub async fn leave(&self) {
         self.step(Input::Leave);
         self.over().await;
     }
 
-    /// Resolves when this run is no member any more: it has left, was removed, or a later one took its place. There is nothing left for it to do then.
+    /// Waits until this incarnation is no longer a member, because it left, was removed or was superseded. It has no
+    /// further work then.
     pub async fn over(&self) {
-        // The sender is part of this, so it lives.
+        // The sender is a field of `self`, so this cannot fail.
         let _ = self.over.subscribe().wait_for(|over| *over).await;
     }
 
-    /// Whether that is so by now.
+    /// Returns true if this incarnation is no longer a member.
     pub fn is_over(&self) -> bool {
         *self.over.borrow()
     }
 
-    /// Says who answers what others ask about elections from now on.
+    /// Sets the handler for election requests from peers.
     pub(crate) fn has_elections_answered_by(&self, answerer: Weak<dyn Answerer>) {
         *self.elections.lock() = Some(answerer);
     }
 
-    /// Asks another node something about elections.
+    /// Sends an election request to another node.
     ///
     /// # Errors
-    /// Each [`Failure`]. That nobody listens there is known to the failure detector then.
+    /// Returns any [`Failure`]. A refused connection is also reported to the failure detector.
     pub(crate) async fn ask(&self, node: NodeId, question: &[u8], within: Duration) -> Result<Bytes, Failure> {
         let address = self.address(node).map_err(Failure::Unreached)?;
         let question = wire::encode(&Question::Election(question.to_vec())).map_err(Failure::Unreached)?;
@@ -227,18 +233,18 @@ impl Members {
         match effect {
             Effect::Send(to, message) => self.send(to, message),
             Effect::Changed(run, state) => {
-                tracing::info!(node = %run.node, run = run.run, %state, "a node of the cluster");
+                tracing::info!(node = %run.node, run = run.run, %state, "cluster node changed state");
                 self.changes.send_replace(());
             }
             Effect::Refuse(node, address, reason) => {
-                tracing::warn!(%node, %address, %reason, "a node is refused, and was told why");
+                tracing::warn!(%node, %address, %reason, "rejected a message from another node");
             }
             Effect::RefusedBy(node, address, reason) => {
-                tracing::error!(%node, %address, %reason, "a node refuses this one");
+                tracing::error!(%node, %address, %reason, "another node rejected this node");
             }
-            Effect::Paused(late) => tracing::warn!(?late, "this node was not awake"),
+            Effect::Paused(late) => tracing::warn!(?late, "this node was paused"),
             Effect::Over => {
-                tracing::info!(me = %self.me(), "this run is no member of the cluster any more");
+                tracing::info!(me = %self.me(), "this incarnation is no longer a member of the cluster");
                 self.over.send_replace(true);
                 self.changes.send_replace(());
             }
@@ -248,14 +254,14 @@ impl Members {
     fn send(&self, to: Address, message: Message) {
         let question = match wire::encode(&Question::Message(message)) {
             Ok(question) => question,
-            Err(error) => return tracing::error!(%error, "a message to another node"),
+            Err(error) => return tracing::error!(%error, "could not encode a membership message"),
         };
         if self.traffic.enter(&to) {
             tokio::spawn(deliver(self.this.clone(), self.transport.clone(), to, question));
         }
     }
 
-    /// What became of a message that was sent so long ago.
+    /// Handles the result of sending a message, which took `elapsed`.
     fn delivered(&self, to: &Address, taken: Result<Bytes, Failure>, after: Duration) {
         self.traffic.leave(to);
         self.traffic.note(to, taken.as_ref().err());
@@ -298,7 +304,7 @@ impl Answerer for Members {
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes> {
         match wire::decode(&question)? {
             Question::Message(message) if message.from.node != from => {
-                let message = format!("node {from} speaks for node {}", message.from.node);
+                let message = format!("node {from} sent a message on behalf of node {}", message.from.node);
                 Err(Error::new(ErrorKind::ProtocolViolation, message))
             }
             Question::Message(message) => {
@@ -315,7 +321,7 @@ impl Answerer for Members {
 }
 
 fn not_ready() -> Error {
-    Error::new(ErrorKind::CannotConnectNow, "this node takes no part in elections yet")
+    Error::new(ErrorKind::CannotConnectNow, "this node is not participating in elections yet")
 }
 
 impl fmt::Debug for Members {

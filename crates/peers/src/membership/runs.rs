@@ -1,6 +1,6 @@
-//! The runs of this node: each has a number, and those that ended without leaving are counted.
+//! Numbers this node's incarnations and counts those that ended without leaving the cluster.
 //!
-//! Invariant: a number is durable before it is used, so no two runs have the same.
+//! Invariant: an incarnation number is durable before it is used, so it is never reused.
 
 use crate::records::Records;
 use atoll_model::{Error, ErrorKind, Result};
@@ -9,30 +9,31 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The name of its record.
+/// The name of the record in the store.
 const RUN: &str = "run";
 
-/// One run of a node, as it knows itself.
+/// The node's own record of one incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Run {
-    /// Counts the node's starts. A fresh directory begins with the seconds since 1970, as the node may have had another one before, whose runs are known to have left.
+    /// The incarnation number, which increases with each start. A new data directory starts at the Unix time in
+    /// seconds, because peers may have recorded incarnations from an earlier directory of this node as having left.
     pub number: u32,
-    /// How many of the earlier ones ended without leaving the cluster.
+    /// The number of earlier incarnations that ended without leaving the cluster.
     pub crashes: u32,
     left: bool,
 }
 
 impl Run {
-    /// Begins the next run of the node whose store this is.
+    /// Starts the next incarnation of the node that owns `store`.
     ///
     /// # Errors
-    /// Those of the store; `ProgramLimit` after four billion runs.
+    /// Returns the store's errors, and `ProgramLimit` if the 32-bit incarnation numbers are exhausted.
     pub async fn begin(store: &Arc<Store>) -> Result<Run> {
         Run::begin_after(store, None).await
     }
 
-    /// As [`Run::begin`], with a number above `known`: the last run that the cluster remembers, which a restored store
-    /// has forgotten.
+    /// Like [`Run::begin`], but with a number above `known`. That is the last incarnation recorded by the cluster,
+    /// which a restored store no longer has.
     pub(crate) async fn begin_after(store: &Arc<Store>, known: Option<u32>) -> Result<Run> {
         let records = Records::open(store)?;
         let mut run = match records.read::<Run>(RUN)? {
@@ -48,23 +49,23 @@ impl Run {
         Ok(run)
     }
 
-    /// Remembers that this run has left the cluster in order, and so does not count as a crash.
+    /// Records that this incarnation left the cluster cleanly, so that it does not count as a crash.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Fails if the store cannot be written.
     pub async fn end(self, store: &Arc<Store>) -> Result<()> {
         Records::open(store)?.write(RUN, &Run { left: true, ..self }).await
     }
 }
 
-/// Later than the runs of any directory that the node had before. Enough until 2106.
+/// Returns an initial number that exceeds the incarnations of any earlier data directory. This works until 2106.
 fn first() -> u32 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u32::try_from(since.as_secs()).unwrap_or(u32::MAX / 2).max(1)
 }
 
 fn exhausted() -> Error {
-    Error::new(ErrorKind::ProgramLimit, "this node was started too often to start again")
+    Error::new(ErrorKind::ProgramLimit, "incarnation numbers of this node are exhausted")
 }
 
 #[cfg(test)]
@@ -85,7 +86,7 @@ mod tests {
             }
         }
         let first = seen[0].0;
-        assert!(first > 1_000_000_000, "another directory may have had {first} runs");
+        assert!(first > 1_000_000_000, "the first number {first} could collide with an earlier data directory");
         assert_eq!(seen, [(first, 0), (first + 1, 1), (first + 2, 2), (first + 3, 2)]);
         Ok(())
     }

@@ -1,7 +1,8 @@
-//! Messages on their way to other nodes: how many, for how long, and what became of them.
+//! Limits the membership messages in flight and logs delivery failures.
 //!
-//! Invariant: at most [`PER_NODE`] are under way to one address, and [`ADDRESSES`] are written to at a time, so a node that takes nothing holds
-//! nobody else up. What is left out is lost, as over any network; the machine says again what matters.
+//! Invariant: at most [`MAX_IN_FLIGHT_PER_NODE`] messages are in flight to one address, and to at most
+//! [`MAX_ADDRESSES`] addresses, so an unresponsive node does not delay the others. Excess messages are dropped, as any
+//! network may do. The state machine resends what it needs.
 
 use atoll_model::ErrorKind;
 use atoll_ports::transport::Failure;
@@ -9,16 +10,17 @@ use atoll_protocol::membership::{Address, MEMBERS};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Messages under way to an address, at most: a heartbeat, its answer, and what is asked out of turn.
+/// Maximum number of messages in flight to one address. It allows for a heartbeat, an ack and extra probes.
 const PER_NODE: usize = 8;
 
-/// Addresses that are written to at a time, at most: more than there are nodes, as strangers are told why they are refused.
+/// Maximum number of addresses with messages in flight. It exceeds the number of members, because non-members are sent
+/// rejections.
 const ADDRESSES: usize = 2 * MEMBERS;
 
-/// Refusals that are remembered, to be logged once.
+/// Maximum number of rejections that are recorded so that each is logged once.
 const REFUSALS: usize = 64;
 
-/// The messages of one node.
+/// One node's outgoing messages.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     under_way: Mutex<BTreeMap<Address, usize>>,
@@ -26,7 +28,8 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    /// Whether there is room for one more. If so, it has to [`Traffic::leave`].
+    /// Reserves a slot for one message, or returns false if there is none. The slot must be returned with
+    /// [`Traffic::release`].
     pub(super) fn enter(&self, to: &Address) -> bool {
         let mut under_way = self.under_way.lock();
         if under_way.len() >= ADDRESSES && !under_way.contains_key(to) {
@@ -38,7 +41,7 @@ impl Traffic {
         has_room
     }
 
-    /// One has arrived, or is lost.
+    /// Releases the slot of a message that was delivered or lost.
     pub(super) fn leave(&self, to: &Address) {
         let mut under_way = self.under_way.lock();
         if let Some(count) = under_way.get_mut(to) {
@@ -49,24 +52,24 @@ impl Traffic {
         }
     }
 
-    /// Logs why a node takes no messages of this one, when the reason is another than before.
+    /// Logs why a node rejects this node's messages, if the reason has changed.
     pub(super) fn note(&self, to: &Address, failure: Option<&Failure>) {
         let mut refusals = self.refusals.lock();
         match failure {
             None => drop(refusals.remove(to)),
             Some(Failure::Answered(error)) if refusals.get(to).is_none_or(|known| known != error.message()) => {
                 if error.kind() == ErrorKind::CannotConnectNow {
-                    // It is about to start, or to end.
-                    tracing::info!(address = %to, %error, "a node takes no messages yet");
+                    // The node is starting or shutting down.
+                    tracing::info!(address = %to, %error, "another node is not accepting messages yet");
                 } else {
-                    tracing::warn!(address = %to, %error, hint = error.hint_text(), "a node refuses messages of this one");
+                    tracing::warn!(address = %to, %error, hint = error.hint_text(), "another node rejected a message from this node");
                 }
                 if refusals.len() >= REFUSALS {
                     refusals.clear();
                 }
                 refusals.insert(to.clone(), error.message().to_owned());
             }
-            Some(failure) => tracing::trace!(address = %to, %failure, "a message was not taken"),
+            Some(failure) => tracing::trace!(address = %to, %failure, "could not deliver a membership message"),
         }
     }
 }

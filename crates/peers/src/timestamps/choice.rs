@@ -1,13 +1,13 @@
-//! The choice of a cluster's timestamp servers, which the coordinator makes and all nodes read from their replicas.
+//! The choice of a cluster's timestamp servers. The coordinator makes it, and all nodes read it from their replicas.
 //!
-//! The first choice is made as soon as there are [`ENOUGH`] voters, or earlier if a client wants a timestamp. It is
-//! replaced by the next *generation* when one of its servers has lost its store or left the cluster, or when the
-//! cluster has grown to [`ENOUGH`] voters. The coordinator first *seals* a majority of the old servers: each durably
-//! stops replying and reports its limit. The new generation starts above those limits.
+//! The first choice is made as soon as there are [`MIN_FAULT_TOLERANT_SERVERS`] voters, or earlier if a client requests
+//! a timestamp. It is replaced by the next *generation* when one of its servers has lost its store or left the cluster,
+//! or when the cluster has grown to that many voters. The coordinator first *seals* a majority of the old servers: each
+//! durably stops replying and reports its limit. The new generation starts above those limits.
 //!
-//! Invariant: timestamps stay unique and ordered across generations. Every old session that ends has replies at or
-//! above its result from a majority, which includes a sealed server, so its result is below the new floor. No old
-//! session that begins after the seal finds a majority.
+//! Invariant: timestamps stay unique and ordered across generations. Every completed old session has replies at or
+//! above its result from a majority. That majority includes a sealed server, so the result is below the new floor. An
+//! old session that starts after the seal cannot reach a majority.
 
 use super::{Generation, Lanes, Place, Question};
 use crate::consensus::{Consensus, Registry};
@@ -19,24 +19,24 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The smallest number of servers of which one may be down.
+/// The smallest number of servers that tolerates one failure.
 pub(super) const ENOUGH: usize = 3;
 
-/// How far a generation skips ahead if most of the old servers are gone, so that their clocks are unknown. Three
-/// servers count that far in three years at a million timestamps a second.
+/// The gap before a new generation if a majority of the old servers is lost, so that their clocks are unknown. Three
+/// servers would need three years at a million timestamps per second to count this far.
 const SKIP: u64 = 1 << 48;
 
-/// The key of the first generation's [`Chosen`] among the coordinator's values.
+/// The metadata key of the first generation's [`ServerSet`].
 const FIRST: &[u8] = b"timestamps";
 
-/// The key of the current [`Choice`], once the first has been replaced.
+/// The metadata key of the current [`ServerChoice`], once the first generation has been replaced.
 const LATER: &[u8] = b"timestamps/generation";
 
-/// A set of servers. A server is a node with a particular store: with another, it has forgotten its clock.
+/// A set of servers. A server is a node with a specific store, because a different store does not have its clock.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Chosen {
     pub(super) lanes: Lanes,
-    /// The random numbers that identify the stores of all nodes that answered.
+    /// The random store IDs of all nodes that responded.
     pub(super) stores: BTreeMap<NodeId, u64>,
 }
 
@@ -52,7 +52,7 @@ impl Choice {
         Choice { generation: Generation::FIRST, servers }
     }
 
-    /// Reads the current choice from the coordinator's values.
+    /// Reads the current choice from the cluster metadata.
     pub(super) fn read(value: impl Fn(&[u8]) -> Result<Option<Vec<u8>>>) -> Result<Option<Choice>> {
         match value(LATER)? {
             Some(later) => wire::decode(&later).map(Some),
@@ -67,7 +67,7 @@ impl Choice {
         })
     }
 
-    /// Whether the cluster's membership calls for other servers.
+    /// Returns true if the cluster's membership requires a different set of servers.
     pub(super) fn is_outdated(&self, consensus: &Consensus) -> bool {
         let lanes = &self.servers.lanes.0;
         let has_grown = lanes.len() < ENOUGH && consensus.voters().len() >= ENOUGH;
@@ -75,12 +75,12 @@ impl Choice {
     }
 }
 
-/// Sends a question to a node, which may be this one.
+/// Sends a request to a node, which may be this node.
 pub(super) trait Nodes {
     async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: Question) -> Result<T>;
 }
 
-/// Makes choices at the coordinator. Only one may be under way.
+/// Chooses the servers on the coordinator. Only one choice may be in progress at a time.
 pub(super) struct Chooser<'a, N> {
     pub(super) place: &'a Place,
     pub(super) nodes: &'a N,
@@ -91,11 +91,12 @@ impl<N: Nodes> Chooser<'_, N> {
     pub(super) async fn choose(&self, replace: Option<u64>) -> Result<Choice> {
         let Place { consensus, coordination, .. } = self.place;
         let epoch = coordination.holds().ok_or_else(|| {
-            let message = "the timestamp servers are not chosen yet, and this node does not coordinate the cluster";
+            let message = "timestamp servers have not been chosen yet, and this node is not the coordinator";
             Error::new(ErrorKind::SiteUnavailable, message).hint("Try again in a moment.")
         })?;
         let branch = consensus.home(epoch, Consensus::draw_run()).begin(BranchOptions::default()).await?;
-        let values = || branch.meta().ok_or_else(|| Error::internal("the coordinator has no values of its own"));
+        let values =
+            || branch.meta().ok_or_else(|| Error::internal("cluster metadata is not available in this branch"));
         let choice = match Choice::read(|key| values()?.get(key))? {
             None => Choice::first(self.candidates().await?),
             Some(old) if replace == Some(old.generation.number) => self.successor(&old).await?,
@@ -109,7 +110,7 @@ impl<N: Nodes> Chooser<'_, N> {
         Ok(choice)
     }
 
-    /// The voters that answer.
+    /// Chooses servers from the voters that respond.
     async fn candidates(&self) -> Result<Chosen> {
         let voters = self.place.consensus.voters();
         let store_of = async |node: &NodeId| Some((*node, self.nodes.ask(*node, Question::Store).await.ok()?));
@@ -117,7 +118,7 @@ impl<N: Nodes> Chooser<'_, N> {
         let needed = voters.len().min(ENOUGH);
         if stores.len() < needed {
             let message = format!(
-                "only {} of {} nodes answer, but {needed} are needed as timestamp servers",
+                "only {} of {} nodes responded, but {needed} are required as timestamp servers",
                 stores.len(),
                 voters.len()
             );
@@ -128,14 +129,15 @@ impl<N: Nodes> Chooser<'_, N> {
 
     async fn successor(&self, old: &Choice) -> Result<Choice> {
         let servers = self.candidates().await?;
-        // During a rolling upgrade, a node of an earlier release would be left without timestamps.
+        // During a rolling upgrade, a node with an older release would be unable to get timestamps from a new
+        // generation.
         try_join_all(servers.stores.keys().map(|node| self.nodes.ask::<()>(*node, Question::SupportsGenerations)))
             .await?;
         let floor = self.seal(old, &servers).await?;
         Ok(Choice { generation: Generation { number: old.generation.number + 1, floor }, servers })
     }
 
-    /// Ends a generation, and returns an upper bound of its timestamps.
+    /// Ends a generation and returns an upper bound on its timestamps.
     async fn seal(&self, old: &Choice, new: &Chosen) -> Result<Timestamp> {
         let Chosen { lanes, stores } = &old.servers;
         let is_gone = |node: &NodeId| {
@@ -146,13 +148,14 @@ impl<N: Nodes> Chooser<'_, N> {
         let quorum = lanes.servers()?.quorum();
         let needed = quorum.min(remaining.len());
         let too_few = || {
-            let message = format!("{needed} of the timestamp servers {remaining:?} must answer to replace them");
+            let message =
+                format!("cannot replace the timestamp servers unless {needed} of nodes {remaining:?} respond");
             Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down, or remove them.")
         };
         if remaining.iter().filter(|node| new.stores.contains_key(node)).count() < needed {
             return Err(too_few());
         }
-        // A removed server that still runs is sealed too, but nothing waits for one that does not.
+        // A removed server that is still running is sealed too, but its response is not required.
         let question = || Question::Seal { generation: old.generation.number };
         let seal = async |node: &NodeId| Some((*node, self.nodes.ask(*node, question()).await.ok()?));
         let bounds: BTreeMap<NodeId, Timestamp> =

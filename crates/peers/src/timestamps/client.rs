@@ -1,6 +1,6 @@
-//! The client's driver: those who wait, and the requests that are under way for them.
+//! The driver of the timestamp client: tracks the waiters and sends their requests.
 //!
-//! Invariant: who does not wait any more, however it went, is known to the machine to be gone.
+//! Invariant: the state machine is notified whenever a waiter stops waiting, for any reason.
 
 use super::Way;
 use crate::clock::{Alarm, Driver};
@@ -14,13 +14,13 @@ use std::sync::{Arc, Weak};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-/// Draws timestamps for this node.
+/// This node's timestamp client.
 pub(super) struct Client {
     this: Weak<Client>,
     way: Arc<Way>,
     alarm: Alarm,
     state: Mutex<State>,
-    /// Who waits may give up on any thread.
+    /// Stored because a waiter may be dropped on a thread without a runtime.
     runtime: Handle,
 }
 
@@ -55,7 +55,7 @@ impl Client {
         };
         let _waiting = Waiting { client: self, id };
         self.step(Input::Ask(id));
-        answer.await.unwrap_or_else(|_| Err(Error::internal("a request for a timestamp was forgotten")))
+        answer.await.unwrap_or_else(|_| Err(Error::internal("timestamp request was dropped without a response")))
     }
 
     fn step(&self, input: Input) {
@@ -67,7 +67,7 @@ impl Client {
                     Effect::Send(server, request) => sends.push((server, request)),
                     Effect::Answer(waiter, answer) => {
                         if let Some(waiter) = state.waiters.remove(&waiter) {
-                            // It may be giving up at this moment.
+                            // The waiter may have just been cancelled.
                             let _ = waiter.send(answer);
                         }
                     }
@@ -81,12 +81,13 @@ impl Client {
     }
 }
 
-/// Each ends with the transport's deadline, and the machine has one per server and session under way.
+/// Sends one request. These tasks are bounded, because each has a timeout and there is at most one per server and
+/// session.
 async fn ask(client: Weak<Client>, way: Arc<Way>, server: ServerId, request: Request) {
     let input = match way.ask(server, request).await {
         Ok(reply) => Input::Reply(reply),
         Err(error) => {
-            tracing::debug!(%server, %error, "a timestamp server has not answered");
+            tracing::debug!(%server, %error, "timestamp server did not respond");
             Input::Lost(server, request.session)
         }
     };
@@ -95,7 +96,7 @@ async fn ask(client: Weak<Client>, way: Arc<Way>, server: ServerId, request: Req
     }
 }
 
-/// Somebody who waits for a timestamp.
+/// A guard that cancels a timestamp request when it is dropped.
 struct Waiting<'a> {
     client: &'a Client,
     id: WaiterId,

@@ -1,5 +1,5 @@
-//! The timestamps of a cluster at one of its nodes: follows the choice of servers (`choice.rs`), and serves and draws
-//! timestamps in its generation.
+//! The timestamp service on one node of a cluster. It follows the choice of servers (`choice.rs`), and acts as a client
+//! and possibly a server in the current generation.
 //!
 //! Invariant: a node serves a generation only with the store that it had when that generation was chosen.
 
@@ -22,50 +22,51 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How often a node checks whether the servers have changed, or should.
+/// Interval at which a node checks whether the servers have changed or should be replaced.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// For a request that makes the coordinator ask the other nodes.
+/// Timeout for a request that makes the coordinator poll the other nodes.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The name of the record that has the store's number.
+/// The name of the record that holds the store's ID.
 const STORE: &str = "store";
 
-/// A node of a cluster, as far as timestamps need it.
+/// The components of a node that the timestamp service uses.
 pub struct Place {
-    /// Its store.
+    /// The node's store.
     pub store: Arc<Store>,
-    /// Its way to the others.
+    /// The transport to other nodes.
     pub transport: Arc<dyn Transport>,
-    /// Its replica of what all agree on.
+    /// The node's replica of the cluster state.
     pub consensus: Arc<Consensus>,
-    /// The others.
+    /// The node's view of the cluster's members.
     pub members: Arc<Members>,
-    /// Its part in finding the coordinator.
+    /// The node's participation in the coordinator election.
     pub coordination: Arc<Coordination>,
 }
 
-/// Draws timestamps at a node of a cluster, and serves them if it is one of the servers. Has to answer for [`Service::Timestamps`].
+/// Obtains timestamps on a cluster node, and serves them if the node is one of the servers. It must be registered as
+/// the handler of [`Service::Timestamps`].
 pub struct ClusterTimestamps {
     this: Weak<ClusterTimestamps>,
     options: Options,
     place: Place,
-    /// The number of this node's store.
+    /// The random ID of this node's store.
     store: u64,
     choosing: tokio::sync::Mutex<()>,
-    /// Held while a generation is opened, so that its server is opened once.
+    /// Held while a generation is opened, so that its server is opened only once.
     opening: parking_lot::Mutex<()>,
-    /// The latest generation that this node knows.
+    /// The latest generation that this node has adopted.
     current: watch::Sender<Option<Arc<Timestamps>>>,
 }
 
 impl ClusterTimestamps {
-    /// Takes part from now on, until it is dropped.
+    /// Starts the service, which runs until it is dropped.
     ///
     /// # Errors
-    /// Those of the store.
+    /// Returns the store's errors.
     pub async fn begin(options: Options, place: Place) -> Result<Arc<ClusterTimestamps>> {
         let records = Records::open(&place.store)?;
         let store = match records.read(STORE)? {
@@ -89,10 +90,12 @@ impl ClusterTimestamps {
         Ok(timestamps)
     }
 
-    /// Draws so many at once, in ascending order. Each is unique, and greater than all that were received anywhere before the call.
+    /// Returns `count` timestamps in ascending order. Each is unique and greater than all timestamps received on any
+    /// node before the call.
     ///
     /// # Errors
-    /// `SiteUnavailable`: too few servers have answered in time, or they are not chosen yet and cannot be now; `ProgramLimit`: too many wait. Trying again is safe.
+    /// Returns `SiteUnavailable` if too few servers respond in time or the servers cannot be chosen now, and
+    /// `ProgramLimit` if too many requests are waiting. Both are safe to retry.
     pub async fn draw(&self, count: u16) -> Result<Vec<Timestamp>> {
         self.at_least(Generation::FIRST.number).await?;
         let mut drawn = try_join_all((0..count).map(|_| self.next())).await?;
@@ -100,16 +103,16 @@ impl ClusterTimestamps {
         Ok(drawn)
     }
 
-    /// The next one, if the servers were chosen: nobody has them chosen by this.
+    /// Returns a new timestamp. Fails if the servers have not been chosen, and does not trigger that choice.
     ///
     /// # Errors
-    /// As [`ClusterTimestamps::draw`].
+    /// See [`ClusterTimestamps::generate`].
     pub async fn next(&self) -> Result<Timestamp> {
         let mut current = self.current.subscribe();
         loop {
-            let none = || Error::new(ErrorKind::SiteUnavailable, "the timestamp servers are not chosen yet");
+            let none = || Error::new(ErrorKind::SiteUnavailable, "timestamp servers have not been chosen yet");
             let timestamps = current.borrow_and_update().clone().ok_or_else(none)?;
-            // The servers of a generation that is being replaced do not reply, so the request moves to the next.
+            // The servers of a generation that is being replaced do not reply, so retry in the next generation.
             tokio::select! {
                 biased;
                 drawn = timestamps.next() => return drawn,
@@ -118,7 +121,7 @@ impl ClusterTimestamps {
         }
     }
 
-    /// Returns the given generation or a later one. Has the coordinator make the first choice if there is none.
+    /// Returns the given generation or a later one. Asks the coordinator to make the first choice if there is none.
     async fn at_least(&self, generation: u64) -> Result<Arc<Timestamps>> {
         if let Some(current) = self.current_from(generation) {
             return Ok(current);
@@ -135,7 +138,7 @@ impl ClusterTimestamps {
         self.current.borrow().clone().filter(|current| current.generation().number >= generation)
     }
 
-    /// Switches to a choice, unless this node has it or a later one already.
+    /// Switches to a choice, unless this node already has it or a later one.
     fn adopt(&self, Choice { generation, servers: Chosen { lanes, stores } }: Choice) -> Result<Arc<Timestamps>> {
         let _opening = self.opening.lock();
         if let Some(current) = self.current_from(generation.number) {
@@ -149,12 +152,12 @@ impl ClusterTimestamps {
         Ok(timestamps)
     }
 
-    /// The choice in this node's replica of the cluster's state.
+    /// Returns the choice in this node's replica of the cluster state.
     fn known(&self) -> Result<Option<Choice>> {
         Choice::read(|key| Ok(self.place.consensus.value(key)))
     }
 
-    /// The coordinator, if that is another node.
+    /// Returns the coordinator, if it is another node.
     fn coordinator(&self) -> Option<NodeId> {
         match *self.place.coordination.role().borrow() {
             Role::Follows { node, .. } => Some(node),
@@ -162,7 +165,7 @@ impl ClusterTimestamps {
         }
     }
 
-    /// Runs [`Chooser::choose`] to its end even if the caller gives up, so that no two choices are under way.
+    /// Runs [`Chooser::choose`] to completion even if the caller is cancelled, so that two choices never overlap.
     async fn choose(&self, replace: Option<u64>) -> Result<Choice> {
         let gone = || Error::new(ErrorKind::AdminShutdown, "this node is shutting down");
         let this = self.this.upgrade().ok_or_else(gone)?;
@@ -173,7 +176,7 @@ impl ClusterTimestamps {
         choosing.await.map_err(|panic| Error::internal(panic.to_string()))?
     }
 
-    /// Adopts the latest choice, and asks for a new one if this node sees a reason.
+    /// Adopts the latest choice, and requests a new one if necessary.
     async fn check(&self) -> Result<()> {
         let Place { consensus, coordination, .. } = &self.place;
         let coordinates = coordination.holds().is_some();
@@ -185,7 +188,8 @@ impl ClusterTimestamps {
         };
         let (generation, is_outdated) = (choice.generation.number, coordinates && choice.is_outdated(consensus));
         let current = self.adopt(choice)?;
-        // A sealed server asks too, in case the coordinator that sealed it failed before it stored the next choice.
+        // A sealed server requests one too, in case the coordinator that sealed it failed before storing the next
+        // choice.
         if is_outdated || (current.generation().number == generation && current.has_stopped_serving()) {
             match self.coordinator() {
                 Some(node) => self.call(node, &Question::Replace { generation }, CHOICE_TIMEOUT).await?,
@@ -211,7 +215,8 @@ impl Nodes for ClusterTimestamps {
     }
 }
 
-/// Gives a restored store another number, which ends its part in the current generation: it has forgotten its clock.
+/// Gives a restored store a new ID. This ends its role as a server of the current generation, because it has lost its
+/// clock.
 pub(crate) async fn retire(records: &Records) -> Result<()> {
     records.write(STORE, &rand::random::<u64>()).await
 }

@@ -1,12 +1,13 @@
-//! Timestamps for a cluster: the drivers of [`atoll_protocol::timestamp`], a server at some nodes and a client at each.
+//! Cluster timestamps: the drivers of [`atoll_protocol::timestamp`], with a server on some nodes and a client on every
+//! node.
 //!
-//! # Which nodes are servers
+//! # Choice of servers
 //!
-//! The protocol needs a fixed set of servers, the [`Lanes`]. Each server stores the lanes with its limit and each
-//! request names them, so a misinformed node gets no timestamps instead of wrong ones. To change the set, the
+//! The protocol requires a fixed set of servers, the [`Lanes`]. Each server stores the set with its limit and each
+//! request includes it, so a node with the wrong set gets no timestamps instead of wrong ones. To change the set, the
 //! coordinator ends one generation of the protocol and starts the next (`choice.rs`).
 //!
-//! Invariant: no reply leaves a node before a limit above it is durable there.
+//! Invariant: a node sends a reply only after a limit above it is durable there.
 
 mod choice;
 mod client;
@@ -32,15 +33,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Which node is which timestamp server: fixed for a generation.
+/// The nodes that act as timestamp servers, in server ID order. The set is fixed for a generation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Lanes(Vec<NodeId>);
 
 impl Lanes {
-    /// For a cluster that is being made by these nodes: an odd number of them, as one more would need one more answer and survive no more failures.
+    /// Chooses the servers from the given nodes. It uses an odd number, because one more server would require one more
+    /// response and tolerate no more failures.
     ///
     /// # Errors
-    /// `InvalidParameterValue`: there is no node.
+    /// Returns `InvalidParameterValue` if there are no nodes.
     pub fn among(founders: impl IntoIterator<Item = NodeId>) -> Result<Lanes> {
         let mut nodes: Vec<NodeId> = founders.into_iter().collect();
         nodes.sort_unstable();
@@ -67,11 +69,11 @@ impl Lanes {
     }
 }
 
-/// One run of the protocol, with its own servers.
+/// One instance of the protocol, with its own servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Generation {
     number: u64,
-    /// All its timestamps are above this one, and none of an earlier generation is.
+    /// All timestamps of this generation are greater than this value, and none of an earlier generation is.
     floor: Timestamp,
 }
 
@@ -79,36 +81,37 @@ impl Generation {
     const FIRST: Generation = Generation { number: 0, floor: Timestamp(0) };
 }
 
-/// What is asked by [`Service::Timestamps`].
+/// A request to [`Service::Timestamps`].
 #[derive(Serialize, Deserialize)]
 enum Question {
-    /// A request to a server of the first generation. The answer is a [`Reply`].
+    /// A request to a server of the first generation. The response is a [`Reply`].
     Tick { lanes: Lanes, request: Request },
-    /// Which store has this node? The answer is its number.
+    /// Requests the random ID of the node's store.
     Store,
-    /// Which are the servers? The coordinator answers with what was chosen, and chooses if nobody has.
+    /// Requests the set of servers from the coordinator, which chooses it if necessary.
     Servers,
-    /// A request to a server of a later generation. The answer is a [`Reply`].
+    /// A request to a server of a later generation. The response is a [`Reply`].
     TickIn { generation: u64, lanes: Lanes, request: Request },
-    /// Fails at a node whose release knows only the first generation.
+    /// Fails on a node whose release supports only the first generation.
     SupportsGenerations,
-    /// Stops a server for good. The answer is a timestamp that none of its replies exceeds.
+    /// Stops a server permanently. The response is an upper bound on the timestamps that it issued.
     Seal { generation: u64 },
     /// Asks the coordinator to replace this generation, if it is still the current one.
     Replace { generation: u64 },
 }
 
-/// Unique timestamps in real-time order: one that is drawn after another was received, wherever, is greater.
+/// A source of unique timestamps in real-time order. A timestamp that is requested after another was received, on any
+/// node, is greater.
 pub struct Timestamps {
     client: Arc<Client>,
     way: Arc<Way>,
 }
 
 impl Timestamps {
-    /// Begins to draw them, and to serve them if this node is one of the servers. Needs a tokio runtime.
+    /// Starts the client, and also a server if this node is in `lanes`. Requires a tokio runtime.
     ///
     /// # Errors
-    /// `CantChangeParameter`: this node was a server among others; those of the store.
+    /// Returns `CantChangeParameter` if this node was a server in a different set. Also returns the store's errors.
     pub fn begin(
         options: Options,
         store: &Arc<Store>,
@@ -119,7 +122,7 @@ impl Timestamps {
         Timestamps::open(options, Some(store), transport, members, lanes, Generation::FIRST)
     }
 
-    /// Without a store, this node only draws timestamps.
+    /// Opens one generation. Without a store, this node acts only as a client.
     fn open(
         options: Options,
         store: Option<&Arc<Store>>,
@@ -139,7 +142,7 @@ impl Timestamps {
         self.way.generation
     }
 
-    /// Whether this node is one of the servers, but is sealed or has lost its store.
+    /// Returns true if this node is one of the servers, but is sealed or has lost its store.
     fn has_stopped_serving(&self) -> bool {
         let Way { lanes, members, server, .. } = &*self.way;
         lanes.of(members.me().node).is_some() && server.as_ref().is_none_or(|server| server.is_sealed())
@@ -147,25 +150,29 @@ impl Timestamps {
 
     fn server_of(&self, generation: u64) -> Result<&Server> {
         self.way.server.as_deref().filter(|_| generation == self.generation().number).ok_or_else(|| {
-            Error::new(ErrorKind::SiteUnavailable, format!("this node serves no timestamps of generation {generation}"))
+            Error::new(
+                ErrorKind::SiteUnavailable,
+                format!("this node is not a timestamp server of generation {generation}"),
+            )
         })
     }
 
-    /// The next one.
+    /// Returns a new timestamp.
     ///
     /// # Errors
-    /// `SiteUnavailable`: too few servers have answered in time; `ProgramLimit`: too many wait. Trying again is safe.
+    /// Returns `SiteUnavailable` if too few servers respond in time, and `ProgramLimit` if too many requests are
+    /// waiting. Both are safe to retry.
     pub async fn next(&self) -> Result<Timestamp> {
         self.client.next().await
     }
 
-    /// Answers a client that takes these nodes for the servers.
+    /// Handles a request from a client whose set of servers is `lanes`.
     async fn tick(&self, generation: u64, lanes: &Lanes, request: Request) -> Result<Bytes> {
         let server = self.server_of(generation)?;
         if *lanes != self.way.lanes {
             let message = format!("the timestamp servers are {:?}, not {:?}", self.way.lanes.0, lanes.0);
             return Err(Error::new(ErrorKind::CantChangeParameter, message)
-                .hint("All nodes of a cluster have to be given the same, in the same order."));
+                .hint("All nodes of a cluster must use the same timestamp servers, in the same order."));
         }
         wire::encode(&server.answer(request).await?)
     }
@@ -187,7 +194,7 @@ impl fmt::Debug for Timestamps {
     }
 }
 
-/// The way to the servers, of which this node may be one.
+/// Routes requests to the servers, one of which may be this node.
 struct Way {
     generation: Generation,
     lanes: Lanes,
@@ -199,7 +206,7 @@ struct Way {
 
 impl Way {
     async fn ask(&self, server: ServerId, request: Request) -> Result<Reply> {
-        let node = self.lanes.node(server).ok_or_else(|| Error::internal("a timestamp server that there is not"))?;
+        let node = self.lanes.node(server).ok_or_else(|| Error::internal("timestamp server does not exist"))?;
         if let Some(server) = self.server.as_ref().filter(|_| node == self.members.me().node) {
             return server.answer(request).await;
         }

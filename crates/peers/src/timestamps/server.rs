@@ -1,6 +1,7 @@
-//! The server's driver: its limit in the node's store, and the requests that wait for that.
+//! The driver of a timestamp server: persists its limit in the node's store and tracks the requests that wait for that
+//! write.
 //!
-//! Invariant: the limit is written by one task at a time, so a lower one never replaces a higher one.
+//! Invariant: only one task writes the limit at a time, so a lower limit never replaces a higher one.
 
 use super::{Generation, Lanes};
 use crate::clock::{Alarm, Driver};
@@ -18,13 +19,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// For how long a request waits for the disk. Its client has asked again by then.
+/// Maximum time that a request waits for the disk. The client will have retried by then.
 const PERSIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Requests that wait, at most.
+/// Maximum number of waiting requests.
 const WAITING: usize = 4096;
 
-/// What survives.
+/// The persistent state of a server.
 #[derive(Serialize, Deserialize)]
 struct Kept {
     lanes: Lanes,
@@ -44,11 +45,11 @@ pub(super) struct Server {
 
 struct State {
     machine: timestamp::Server,
-    /// A reply goes to whichever request of its session waits: the client does not tell them apart.
+    /// The waiting requests. A reply goes to any request of its session, because the client does not distinguish them.
     waiting: VecDeque<(SessionId, oneshot::Sender<Result<Reply>>)>,
 }
 
-/// The name of the record with a server's limit.
+/// Returns the name of the record that stores a server's limit.
 fn limit_record(generation: Generation) -> String {
     match generation {
         Generation::FIRST => "timestamps".into(),
@@ -56,7 +57,7 @@ fn limit_record(generation: Generation) -> String {
     }
 }
 
-/// The name of the record that exists once a server is sealed.
+/// Returns the name of the record that marks a server as sealed.
 fn seal_record(generation: Generation) -> String {
     format!("{}/sealed", limit_record(generation))
 }
@@ -68,7 +69,7 @@ impl Server {
         let limit = match records.read::<Kept>(&limit_record(generation))? {
             Some(kept) if kept.lanes != *lanes => {
                 let message =
-                    format!("this node serves timestamps among the nodes {:?}, not {:?}", kept.lanes.0, lanes.0);
+                    format!("this node belongs to the timestamp server set {:?}, not {:?}", kept.lanes.0, lanes.0);
                 return Err(Error::new(ErrorKind::CantChangeParameter, message));
             }
             Some(kept) => kept.limit,
@@ -94,7 +95,7 @@ impl Server {
         self.is_sealed.load(Ordering::SeqCst)
     }
 
-    /// Stops replying for good, and returns a timestamp that no reply exceeds.
+    /// Stops replying permanently, and returns an upper bound on the timestamps issued.
     pub(super) async fn seal(&self) -> Result<Timestamp> {
         self.is_sealed.store(true, Ordering::SeqCst);
         self.records.write(&seal_record(self.generation), &true).await?;
@@ -106,7 +107,7 @@ impl Server {
 
     pub(super) async fn answer(&self, request: Request) -> Result<Reply> {
         let reply = self.advance(request).await?;
-        // Checked last: a reply that passes is below a limit that was stored before `seal` reads it.
+        // Check this last, so that any reply that passes is below a limit that was stored before `seal` reads it.
         if self.is_sealed() {
             return Err(Error::new(ErrorKind::SiteUnavailable, "the timestamp servers are being replaced"));
         }
@@ -119,7 +120,7 @@ impl Server {
             let mut state = self.state.lock();
             state.waiting.retain(|(_, request)| !request.is_closed());
             if state.waiting.len() >= WAITING {
-                let message = format!("{WAITING} requests for timestamps wait for the disk of this node");
+                let message = format!("too many timestamp requests ({WAITING}) are waiting for this node's disk");
                 return Err(Error::new(ErrorKind::ProgramLimit, message));
             }
             state.waiting.push_back((request.session, sender));
@@ -127,9 +128,10 @@ impl Server {
         self.step(Input::Request(request));
         match tokio::time::timeout(PERSIST_TIMEOUT, reply).await {
             Ok(Ok(reply)) => reply,
-            Ok(Err(_)) | Err(_) => {
-                Err(Error::new(ErrorKind::SiteUnavailable, "the limit of timestamps is not durable yet"))
-            }
+            Ok(Err(_)) | Err(_) => Err(Error::new(
+                ErrorKind::SiteUnavailable,
+                "timed out waiting for the timestamp limit to become durable",
+            )),
         }
     }
 
@@ -148,7 +150,7 @@ impl Server {
                 Effect::Reply(reply) => self.reply(reply.session, Ok(reply)),
                 Effect::Persist(limit) => drop(tokio::spawn(persist(self.this.clone(), limit))),
                 Effect::Refuse(session, error) => {
-                    tracing::error!(%session, %error, "timestamps are refused");
+                    tracing::error!(%session, %error, "rejected a timestamp request");
                     self.reply(session, Err(error));
                 }
             }
@@ -159,7 +161,7 @@ impl Server {
         let mut state = self.state.lock();
         let waits = |(waiter, request): &(SessionId, oneshot::Sender<_>)| *waiter == session && !request.is_closed();
         if let Some((_, request)) = state.waiting.iter().position(waits).and_then(|at| state.waiting.remove(at)) {
-            // Values that nobody takes are lost, and do no harm.
+            // Values that are never used do no harm.
             let _ = request.send(reply);
         }
     }
@@ -172,7 +174,7 @@ async fn persist(server: Weak<Server>, limit: u64) {
     server.step(match written {
         Ok(()) => Input::Persisted(limit),
         Err(error) => {
-            tracing::warn!(%error, "the limit of timestamps could not be written");
+            tracing::warn!(%error, "could not write the timestamp limit");
             Input::NotPersisted(limit)
         }
     });

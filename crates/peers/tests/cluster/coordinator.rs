@@ -1,4 +1,4 @@
-//! One node coordinates at a time, whatever becomes of it.
+//! Tests that at most one node is the coordinator at a time, under all failures.
 
 use super::process::Process;
 use super::registry::{Log, Replica};
@@ -16,7 +16,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Three nodes.
+/// A test cluster of three nodes.
 struct Cluster {
     network: Network,
     dir: TempDir,
@@ -46,7 +46,7 @@ impl Cluster {
         for node in 1..=3 {
             cluster.start(node)?;
         }
-        eventually("all know each other", || {
+        eventually("all nodes have discovered each other", || {
             cluster.nodes.values().all(|node| node.process.members.views().len() == 3)
         })?;
         Ok(cluster)
@@ -69,7 +69,7 @@ impl Cluster {
         self.nodes.iter().find(|(_, node)| node.coordination.holds().is_some()).map(|(id, _)| *id)
     }
 
-    /// Waits until one coordinates, and all that are there follow it.
+    /// Waits until a coordinator that satisfies `predicate` is elected and all running nodes follow it.
     fn settled(&self, what: &str, is_right: impl Fn(u16) -> bool) -> Result<u16, Box<dyn std::error::Error>> {
         let mut found = None;
         eventually(what, || {
@@ -88,7 +88,8 @@ impl Cluster {
 
 type Watched = Arc<Mutex<Vec<(u16, Arc<Coordination>)>>>;
 
-/// Asks all nodes in turn, all the time, whether they coordinate: those included that were killed, as they could be asleep.
+/// Continuously polls all nodes for the coordinator role. Killed nodes are included, because they could equally be
+/// paused.
 struct Observer {
     watched: Watched,
     over: Arc<AtomicBool>,
@@ -119,88 +120,93 @@ impl Observer {
         self.watched.lock().push((node, coordination));
     }
 
-    /// What was seen is in the order of time. If two leases ever overlapped, the earlier epoch was seen again after the later one.
+    /// Stops polling and checks that the observed epochs only increase. If two leases overlapped, the earlier epoch
+    /// would appear again after the later one.
     fn end(mut self) -> TestResult {
         self.over.store(true, Ordering::Relaxed);
-        let seen = self.thread.take().map(JoinHandle::join).ok_or("it was ended before")?;
-        let seen = seen.map_err(|_| "the observer has panicked")?;
+        let seen = self.thread.take().map(JoinHandle::join).ok_or("the observer was already stopped")?;
+        let seen = seen.map_err(|_| "the observer panicked")?;
         let in_order = seen.is_sorted_by(|(before, _), (after, _)| before < after);
-        if in_order && !seen.is_empty() { Ok(()) } else { Err(format!("(epoch, node) in turn: {seen:?}").into()) }
+        if in_order && !seen.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("observed (epoch, node) sequence: {seen:?}").into())
+        }
     }
 }
 
 #[test]
 fn another_coordinates_when_the_coordinator_is_killed() -> TestResult {
     let mut cluster = Cluster::of(Policy::Raft)?;
-    let first = cluster.settled("one coordinates", |_| true)?;
+    let first = cluster.settled("a coordinator is elected", |_| true)?;
     cluster.nodes.remove(&first);
-    let second = cluster.settled("another coordinates", |node| node != first)?;
+    let second = cluster.settled("another node is the coordinator", |node| node != first)?;
     cluster.start(first)?;
-    cluster.settled("the first is back, and follows", |node| node == second)?;
+    cluster.settled("the restarted node follows the new coordinator", |node| node == second)?;
     cluster.observer.end()
 }
 
 #[test]
 fn a_coordinator_that_stands_still_has_lost_its_role_before_it_wakes() -> TestResult {
     let cluster = Cluster::of(Policy::Raft)?;
-    let first = cluster.settled("one coordinates", |_| true)?;
+    let first = cluster.settled("a coordinator is elected", |_| true)?;
     let stopped = &cluster.nodes[&first];
     let go_on = stopped.process.stop()?;
-    eventually("another coordinates", || cluster.holder().is_some_and(|node| node != first))?;
-    // Nothing in it has run since, and yet it knows.
+    eventually("another node is the coordinator", || cluster.holder().is_some_and(|node| node != first))?;
+    // None of the node's tasks has run since the pause, but the lease check reads the clock.
     assert_eq!(stopped.coordination.holds(), None);
     drop(go_on);
-    cluster.settled("it follows", |node| node != first)?;
+    cluster.settled("the old coordinator follows the new one", |node| node != first)?;
     cluster.observer.end()
 }
 
 #[test]
 fn a_coordinator_that_is_cut_off_gives_up() -> TestResult {
     let cluster = Cluster::of(Policy::Raft)?;
-    let first = cluster.settled("one coordinates", |_| true)?;
+    let first = cluster.settled("a coordinator is elected", |_| true)?;
     let lonely = &cluster.nodes[&first];
     lonely.replica.cut.store(true, Ordering::Relaxed);
     let mut role = lonely.coordination.role();
     let handle = lonely.process.handle();
     let lost = role.wait_for(|role| *role == Role::Vacant);
     handle.block_on(async { tokio::time::timeout(Duration::from_secs(30), lost).await.map(drop) })?;
-    eventually("another coordinates", || cluster.holder().is_some_and(|node| node != first))?;
+    eventually("another node is the coordinator", || cluster.holder().is_some_and(|node| node != first))?;
     lonely.replica.cut.store(false, Ordering::Relaxed);
-    cluster.settled("it follows", |node| node != first)?;
+    cluster.settled("the old coordinator follows the new one", |node| node != first)?;
     cluster.observer.end()
 }
 
 #[test]
 fn an_election_hands_over_in_order() -> TestResult {
     let cluster = Cluster::of(Policy::Raft)?;
-    cluster.settled("one coordinates", |_| true)?;
+    cluster.settled("a coordinator is elected", |_| true)?;
     let elect = |at: u16, policy| {
         let node = &cluster.nodes[&at];
         node.process.handle().block_on(node.coordination.elect(policy))
     };
-    // Whoever it is, and wherever that is asked.
+    // The result must not depend on the current coordinator or on the node that gets the request.
     for at in [1, 3] {
         let nomination = elect(at, Policy::Bully)?;
         assert_eq!(nomination.nominee(), Some(NodeId(3)), "{nomination}");
         let scores: Vec<Score> = nomination.candidates.iter().map(|scored| scored.score).collect();
         assert_eq!(scores.len(), 3);
         assert!(scores.iter().all(|score| matches!(score, Score::Id(_))), "{nomination}");
-        cluster.settled("the highest id coordinates", |node| node == 3)?;
+        cluster.settled("the highest ID is the coordinator", |node| node == 3)?;
 
         let three = &cluster.nodes[&3];
         three.process.handle().block_on(three.coordination.resign());
-        let successor = cluster.settled("another coordinates", |node| node != 3)?;
+        let successor = cluster.settled("another node is the coordinator", |node| node != 3)?;
         let nomination = elect(at, Policy::Raft)?;
         assert_eq!(nomination.outcome, Outcome::Stays(NodeId(successor)), "{nomination}");
     }
     cluster.observer.end()
 }
 
-/// Whoever is to take over may be stopped as well: nobody waits for it then.
+/// A resigning coordinator does not wait for a successor that is stopping too.
 #[test]
 fn all_nodes_may_be_stopped_at_once() -> TestResult {
     let cluster = Cluster::of(Policy::Raft)?;
-    let first = cluster.settled("one coordinates", |_| true)?;
+    let first = cluster.settled("a coordinator is elected", |_| true)?;
     for (_, other) in cluster.nodes.iter().filter(|(id, _)| **id != first) {
         other.replica.cut.store(true, Ordering::Relaxed);
         let members = other.process.members.clone();
@@ -218,11 +224,11 @@ fn all_nodes_may_be_stopped_at_once() -> TestResult {
 #[test]
 fn by_bully_the_highest_id_that_lives_coordinates() -> TestResult {
     let mut cluster = Cluster::of(Policy::Bully)?;
-    cluster.settled("the highest id coordinates", |node| node == 3)?;
+    cluster.settled("the highest ID is the coordinator", |node| node == 3)?;
     cluster.nodes.remove(&3);
-    cluster.settled("the next one does", |node| node == 2)?;
+    cluster.settled("the second highest ID is the coordinator", |node| node == 2)?;
     cluster.start(3)?;
-    cluster.settled("the highest id is back", |node| node == 3)?;
+    cluster.settled("the highest ID is the coordinator again", |node| node == 3)?;
     cluster.observer.end()
 }
 
@@ -230,14 +236,14 @@ fn by_bully_the_highest_id_that_lives_coordinates() -> TestResult {
 fn by_seer_a_slow_coordinator_yields() -> TestResult {
     let cluster = Cluster::of(Policy::Seer)?;
     for _ in 0..2 {
-        let slow = cluster.settled("one coordinates", |_| true)?;
+        let slow = cluster.settled("a coordinator is elected", |_| true)?;
         for (id, node) in &cluster.nodes {
             let apply = Duration::from_millis(if *id == slow { 500 } else { 1 });
             let handle = node.process.handle();
             let _inside = handle.enter();
             node.process.members.tell(Told { apply, ..Told::default() });
         }
-        cluster.settled("a faster one coordinates", |node| node != slow)?;
+        cluster.settled("a faster node is the coordinator", |node| node != slow)?;
     }
     cluster.observer.end()
 }

@@ -1,7 +1,8 @@
-//! The drivers together: nodes in one process, each with a runtime of its own, on a network that can be cut, over a register that all agree on.
+//! Integration tests for the drivers. The nodes run in one process, each with its own runtime, on a network that can be
+//! partitioned, and share a register.
 //!
-//! Time is real and options are short. Nothing is asserted about how long something takes but that it comes at all; what must never be is
-//! looked for all the while.
+//! The tests use real time with short timeouts. They assert only that expected states are eventually reached, not how
+//! quickly. Safety properties are checked continuously.
 
 mod coordinator;
 mod membership;
@@ -14,12 +15,12 @@ use std::time::{Duration, Instant};
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
-/// Waits until something is so.
+/// Waits until `condition` is true.
 fn eventually(what: &str, mut is_so: impl FnMut() -> bool) -> TestResult {
     let began = Instant::now();
     while !is_so() {
         if began.elapsed() > Duration::from_secs(30) {
-            return Err(format!("not within {:?}: {what}", began.elapsed()).into());
+            return Err(format!("timed out after {:?} waiting until {what}", began.elapsed()).into());
         }
         std::thread::sleep(Duration::from_millis(2));
     }

@@ -1,4 +1,4 @@
-//! Nodes find each other, and notice who is gone.
+//! Tests for node discovery and failure detection.
 
 use super::process::{Process, address};
 use super::{TestResult, eventually};
@@ -12,7 +12,7 @@ fn view(at: &Process, node: u16) -> Option<View> {
     at.members.views().into_iter().find(|view| view.node == NodeId(node))
 }
 
-/// Whether each of these takes a node's run for that.
+/// Returns true if every node in `at` has the given state for the incarnation.
 fn all_see<'a>(at: impl IntoIterator<Item = &'a Process>, who: Incarnation, state: State) -> bool {
     at.into_iter().all(|at| view(at, who.node.0).is_some_and(|view| (view.state, view.run) == (state, who.run)))
 }
@@ -28,7 +28,7 @@ fn nodes_find_each_other_and_notice_who_is_killed_and_who_is_back() -> TestResul
     for node in 1..=3 {
         nodes.push(Process::start(&network, node, dir.path())?);
     }
-    eventually("all are alive for all", || all_see_all(&nodes))?;
+    eventually("all nodes see each other as alive", || all_see_all(&nodes))?;
     eventually("round trips are measured", || view(&nodes[0], 3).is_some_and(|view| view.round_trip.is_some()))?;
 
     let first = nodes[2].members.me();
@@ -36,8 +36,8 @@ fn nodes_find_each_other_and_notice_who_is_killed_and_who_is_back() -> TestResul
     eventually("node 3 is down", || all_see(&nodes, first, State::Down))?;
     nodes.push(Process::start(&network, 3, dir.path())?);
     let second = Incarnation { run: first.run + 1, ..first };
-    eventually("node 3 is back, in its second run", || all_see(&nodes, second, State::Alive))?;
-    eventually("its crash is known", || view(&nodes[0], 3).is_some_and(|view| view.crashes == 1))
+    eventually("node 3 is alive in its second incarnation", || all_see(&nodes, second, State::Alive))?;
+    eventually("the crash of node 3 is counted", || view(&nodes[0], 3).is_some_and(|view| view.crashes == 1))
 }
 
 #[test]
@@ -45,23 +45,23 @@ fn a_node_that_is_cut_off_is_down_until_it_is_heard_again() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let nodes = [1, 2, 3].map(|node| Process::start(&network, node, dir.path()));
     let nodes = nodes.into_iter().collect::<Result<Vec<_>, _>>()?;
-    eventually("all are alive for all", || all_see_all(&nodes))?;
+    eventually("all nodes see each other as alive", || all_see_all(&nodes))?;
 
-    // One way between two of them: the third vouches.
+    // Cut the link between two nodes. Indirect probes through the third keep both alive.
     network.cut(&address(2), &address(3));
     network.cut(&address(3), &address(2));
-    eventually("node 2 does not hear node 3, and takes it for alive", || {
+    eventually("node 2 sees node 3 as alive without direct contact", || {
         view(&nodes[1], 3).is_some_and(|view| !view.heard && view.state == State::Alive)
     })?;
 
     network.cut(&address(1), &address(3));
     network.cut(&address(3), &address(1));
-    eventually("node 3 is down for the others", || all_see(&nodes[..2], nodes[2].members.me(), State::Down))?;
-    eventually("and they for it", || {
+    eventually("the other nodes see node 3 as down", || all_see(&nodes[..2], nodes[2].members.me(), State::Down))?;
+    eventually("node 3 sees the other nodes as down", || {
         nodes[..2].iter().all(|node| all_see(&nodes[2..], node.members.me(), State::Down))
     })?;
     network.heal();
-    eventually("all are alive again", || all_see_all(&nodes))
+    eventually("all nodes are alive again", || all_see_all(&nodes))
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn who_leaves_has_left_and_may_join_again() -> TestResult {
     let one = Process::start(&network, 1, dir.path())?;
     let two = Process::start(&network, 2, dir.path())?;
     let first = two.members.me();
-    eventually("they know each other", || {
+    eventually("both nodes have discovered each other", || {
         all_see([&one], first, State::Alive) && all_see([&two], one.members.me(), State::Alive)
     })?;
     assert!(!two.members.is_over());
@@ -88,8 +88,8 @@ fn a_node_of_another_cluster_stays_outside() -> TestResult {
     let one = Process::start(&network, 1, dir.path())?;
     let two = Process::start(&network, 2, dir.path())?;
     let stranger = Process::start_in(ClusterId(8), &network, 3, dir.path())?;
-    eventually("the others know each other", || all_see([&one, &two], two.members.me(), State::Alive))?;
-    // For as long as a few heartbeats take.
+    eventually("nodes 1 and 2 have discovered each other", || all_see([&one, &two], two.members.me(), State::Alive))?;
+    // Check for the duration of several heartbeats.
     for _ in 0..100 {
         assert_eq!((view(&one, 3), stranger.members.views().len()), (None, 1));
         std::thread::sleep(Duration::from_millis(10));

@@ -1,4 +1,4 @@
-//! A process of a node, as far as others can tell: it can be killed and stopped as a whole.
+//! A simulated node process that can be killed or paused as a whole.
 
 use atoll_adapters::transport::memory::Network;
 use atoll_macros::dyn_async;
@@ -15,7 +15,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 pub const CLUSTER: ClusterId = ClusterId(7);
 
-/// One run of a node. Dropping it kills it.
+/// One incarnation of a node. Dropping it kills the node.
 pub struct Process {
     network: Network,
     pub node: NodeId,
@@ -31,13 +31,13 @@ pub fn address(node: u16) -> String {
 }
 
 impl Process {
-    /// Starts a node with its data directory, which looks for the cluster at node 1.
+    /// Starts a node from its data directory, with node 1 as its seed.
     pub fn start(network: &Network, node: u16, dir: &Path) -> Result<Process, Error> {
         Self::start_in(CLUSTER, network, node, dir)
     }
 
     pub fn start_in(cluster: ClusterId, network: &Network, node: u16, dir: &Path) -> Result<Process, Error> {
-        // One thread, so that whoever holds it stops the process.
+        // Use one worker thread, so that blocking it pauses the whole process.
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| Error::internal(error.to_string()))?;
         let store = Arc::new(Store::open(dir.join(node.to_string()), StoreOptions::default())?);
@@ -63,7 +63,7 @@ impl Process {
         Ok(process)
     }
 
-    /// Has it answer for one more service.
+    /// Registers the handler for a service.
     pub fn answers(&mut self, service: Service, answerer: Arc<dyn Answerer>) {
         let inside = Inside { process: self.handle(), answerer };
         self.answerers = std::mem::take(&mut self.answerers).with(service, Arc::new(inside));
@@ -71,10 +71,10 @@ impl Process {
     }
 
     pub fn handle(&self) -> Handle {
-        self.runtime.as_ref().expect("it lives until it is dropped").handle().clone()
+        self.runtime.as_ref().expect("the runtime exists until the process is dropped").handle().clone()
     }
 
-    /// Stops everything in it, until what is returned is dropped.
+    /// Pauses the process until the returned sender is dropped.
     pub fn stop(&self) -> Result<mpsc::Sender<()>, mpsc::RecvError> {
         let (go_on, stopped) = mpsc::channel::<()>();
         let (sender, is_stopped) = mpsc::channel();
@@ -91,13 +91,13 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.network.kill(&address(self.node.0));
         if let Some(runtime) = self.runtime.take() {
-            // Whatever was under way is gone when this returns, and with it the store's last users.
+            // This ends all tasks, and with them the last references to the store.
             runtime.shutdown_timeout(Duration::from_secs(10));
         }
     }
 }
 
-/// Answers in the node's own process, which may stand still.
+/// Runs a handler on the node's own runtime, which may be paused.
 struct Inside {
     process: Handle,
     answerer: Arc<dyn Answerer>,
@@ -108,6 +108,6 @@ impl Answerer for Inside {
     async fn answer(&self, from: NodeId, question: Bytes) -> Result<Bytes, Error> {
         let answerer = self.answerer.clone();
         let answer = self.process.spawn(async move { answerer.answer(from, question).await });
-        answer.await.unwrap_or_else(|_| Err(Error::internal("the process is gone")))
+        answer.await.unwrap_or_else(|_| Err(Error::internal("the process has exited")))
     }
 }

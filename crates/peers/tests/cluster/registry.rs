@@ -1,4 +1,4 @@
-//! A register that all nodes agree on, without the machinery that makes them: one order of proposals, applied at each node after a while.
+//! A fake replicated register without consensus: one shared log of proposals, which each node applies after a delay.
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
@@ -11,22 +11,22 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The order. Clones are the same.
+/// The shared log of proposals. Clones refer to the same log.
 #[derive(Clone, Default)]
 pub struct Log(Arc<Mutex<Vec<Proposal>>>);
 
-/// One node's copy.
+/// One node's replica of the register.
 pub struct Replica {
     log: Log,
     voters: Vec<NodeId>,
     register: watch::Sender<Option<Register>>,
     applied: AtomicUsize,
-    /// It reaches nobody.
+    /// True if the node is partitioned from all others.
     pub cut: AtomicBool,
 }
 
 impl Replica {
-    /// Has a node apply the order, for as long as its runtime lives.
+    /// Starts applying the log on a node, for as long as its runtime exists.
     pub fn begin(log: &Log, voters: &[u16]) -> Arc<Replica> {
         let replica = Arc::new(Replica {
             log: log.clone(),
@@ -35,7 +35,7 @@ impl Replica {
             applied: AtomicUsize::new(0),
             cut: AtomicBool::new(false),
         });
-        // What it knew when it went down.
+        // Restore the state that the node had when it stopped.
         while replica.apply_next() {}
         tokio::spawn({
             let replica = replica.clone();

@@ -18,7 +18,7 @@ struct Node {
     process: Process,
 }
 
-/// Starts a node, the first of which founds the cluster.
+/// Starts a node. Node 1 creates the cluster.
 fn start(network: &Network, id: u16, dir: &Path) -> Result<Node> {
     let mut process = Process::start(network, id, dir)?;
     let (handle, store, transport) = (process.handle(), process.store.clone(), process.transport.clone());
@@ -57,7 +57,7 @@ impl Node {
         self.process.handle().block_on(self.timestamps.draw(count))
     }
 
-    /// Draws as soon as that is possible.
+    /// Retries until the node gets timestamps.
     fn draws(&self, what: &str) -> Result<Vec<Timestamp>, Box<dyn std::error::Error>> {
         let mut drawn = vec![];
         eventually(what, || {
@@ -67,7 +67,7 @@ impl Node {
         Ok(drawn)
     }
 
-    /// Waits until this node's replica has another choice of servers than `before`.
+    /// Waits until this node's replica has a different choice of servers than `before`.
     fn wait_for_other_servers(&self, before: Option<&[u8]>) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
         let current = || self.consensus.value(b"timestamps/generation");
         eventually("the servers are replaced", || current().as_deref() != before)?;
@@ -81,26 +81,26 @@ fn servers_that_lose_their_disks_one_after_the_other_serve_again() -> TestResult
     let one = start(&network, 1, dir.path())?;
     let two = start(&network, 2, dir.path())?;
     let three = start(&network, 3, dir.path())?;
-    let mut drawn = three.draws("three nodes have servers")?;
+    let mut drawn = three.draws("a cluster of three issues timestamps")?;
     drop(one);
-    drawn.extend(two.draws("two of them are enough")?);
+    drawn.extend(two.draws("two servers issue timestamps")?);
     let one = start(&network, 1, dir.path())?;
-    drawn.extend(one.draws("the first is back")?);
+    drawn.extend(one.draws("the restarted node gets timestamps")?);
 
     drop(three);
     let three = start(&network, 3, lost.path())?;
-    drawn.extend(three.draws("a node without its disk draws")?);
+    drawn.extend(three.draws("the node with a new disk gets timestamps")?);
     let second = one.wait_for_other_servers(None)?;
-    drawn.extend(two.draws("the second generation serves")?);
+    drawn.extend(two.draws("the second generation issues timestamps")?);
     drop(two);
-    drawn.extend(one.draws("the node with the new disk serves")?);
+    drawn.extend(one.draws("the node with the new disk acts as a server")?);
     let two = start(&network, 2, lost.path())?;
     two.wait_for_other_servers(None)?;
     one.wait_for_other_servers(Some(&second))?;
     drop(one);
-    drawn.extend(two.draws("the two new disks are enough")?);
+    drawn.extend(two.draws("the two nodes with new disks issue timestamps")?);
     assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
-    assert!(drawn.iter().all(|drawn| drawn.0 < 1 << 32), "each floor was known exactly: {drawn:?}");
+    assert!(drawn.iter().all(|drawn| drawn.0 < 1 << 32), "no generation should have skipped ahead: {drawn:?}");
     Ok(())
 }
 
@@ -108,15 +108,15 @@ fn servers_that_lose_their_disks_one_after_the_other_serve_again() -> TestResult
 fn a_cluster_that_grows_to_three_nodes_can_spare_its_first_server() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let one = start(&network, 1, dir.path())?;
-    let mut drawn = one.draws("one node is enough")?;
+    let mut drawn = one.draws("a single node issues timestamps")?;
     let others = [start(&network, 2, dir.path())?, start(&network, 3, dir.path())?];
     for other in &others {
-        drawn.extend(other.draws("others draw")?);
-        drawn.extend(one.draws("the first draws")?);
+        drawn.extend(other.draws("the new nodes get timestamps")?);
+        drawn.extend(one.draws("the first node gets timestamps")?);
     }
     others[0].wait_for_other_servers(None)?;
     drop(one);
-    drawn.extend(others[0].draws("the others serve")?);
+    drawn.extend(others[0].draws("the remaining nodes issue timestamps")?);
     assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
     Ok(())
 }
@@ -125,13 +125,13 @@ fn a_cluster_that_grows_to_three_nodes_can_spare_its_first_server() -> TestResul
 fn timestamps_go_on_after_the_only_server_is_removed() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let one = start(&network, 1, dir.path())?;
-    let mut drawn = one.draws("one node is enough")?;
+    let mut drawn = one.draws("a single node issues timestamps")?;
     let two = start(&network, 2, dir.path())?;
-    drawn.extend(two.draws("the second node draws")?);
+    drawn.extend(two.draws("the second node gets timestamps")?);
     two.process.handle().block_on(two.consensus.remove(NodeId(1)))?;
     eventually("the first node is removed", || two.consensus.members().len() == 1)?;
     drop(one);
-    drawn.extend(two.draws("the second node serves")?);
+    drawn.extend(two.draws("the second node issues timestamps")?);
     assert!(drawn.is_sorted_by(|a, b| a < b), "{drawn:?}");
     Ok(())
 }

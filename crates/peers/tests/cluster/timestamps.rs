@@ -1,4 +1,4 @@
-//! Timestamps are unique and in real-time order, whichever nodes draw them and whichever are down.
+//! Tests that timestamps are unique and in real-time order across nodes and server failures.
 
 use super::process::Process;
 use super::{TestResult, eventually};
@@ -34,11 +34,11 @@ fn begin(process: &Process, servers: &[u16], timeout: Duration) -> Result<Arc<Ti
     Timestamps::begin(options, store, transport.clone(), members.clone(), lanes).map(Arc::new)
 }
 
-/// What all have drawn.
+/// The timestamps that all nodes have received.
 #[derive(Default)]
 struct Drawn {
     all: Mutex<BTreeSet<Timestamp>>,
-    /// The highest that anybody has received.
+    /// The highest timestamp that any node has received.
     highest: AtomicU64,
     wrong: Mutex<Vec<String>>,
     over: AtomicBool,
@@ -50,10 +50,10 @@ impl Drawn {
         let drawn = timestamps.next().await?;
         self.highest.fetch_max(drawn.0, Ordering::SeqCst);
         if drawn.0 <= before {
-            self.wrong.lock().push(format!("{drawn} was drawn after {before} was received"));
+            self.wrong.lock().push(format!("{drawn} was issued after {before} was received"));
         }
         if !self.all.lock().insert(drawn) {
-            self.wrong.lock().push(format!("{drawn} was drawn twice"));
+            self.wrong.lock().push(format!("{drawn} was issued twice"));
         }
         Ok(())
     }
@@ -85,12 +85,12 @@ fn timestamps_are_unique_and_in_order_while_servers_go_down_and_come_back() -> T
     for id in 1..=4 {
         nodes.insert(id, start(id)?);
     }
-    all_draw("all draw timestamps, node 4 too, which is no server", &nodes)?;
+    all_draw("all nodes get timestamps, including node 4, which is not a server", &nodes)?;
     for down in 1..=3 {
         nodes.remove(&down);
-        all_draw("two servers are enough", &nodes)?;
+        all_draw("two servers issue timestamps", &nodes)?;
         nodes.insert(down, start(down)?);
-        all_draw("all draw again", &nodes)?;
+        all_draw("all nodes get timestamps again", &nodes)?;
     }
     drawn.over.store(true, Ordering::Relaxed);
     assert_eq!(*drawn.wrong.lock(), Vec::<String>::new());
@@ -103,7 +103,7 @@ fn a_server_goes_on_above_what_it_has_handed_out() -> TestResult {
     let mut drawn = vec![];
     for _ in 0..3 {
         let process = Process::start(&network, 1, dir.path())?;
-        // It is alone, so there is nobody from whom it could learn that.
+        // The node is the only server, so it cannot recover its clock from a peer.
         let timestamps = begin(&process, &[1], Duration::from_secs(20))?;
         for _ in 0..3 {
             drawn.push(process.handle().block_on(timestamps.next())?);
@@ -118,10 +118,10 @@ fn the_servers_of_a_cluster_are_fixed() -> TestResult {
     let (network, dir) = (Network::default(), tempfile::tempdir()?);
     let nodes = [1, 2].map(|node| start(&network, node, dir.path()));
     let [one, _two] = &nodes.into_iter().collect::<Result<Vec<_>>>()?[..] else {
-        return Err("two were started".into());
+        return Err("expected two nodes".into());
     };
     one.process.handle().block_on(one.timestamps.next())?;
-    // Both have answered, so what they are is durable.
+    // Both servers have replied, so their server set is durable.
     let other = begin(&one.process, &[1], Duration::from_secs(20)).map_err(|error| error.kind());
     assert_eq!(other.map(drop), Err(ErrorKind::CantChangeParameter));
 

@@ -1,4 +1,4 @@
-//! A cluster within this process: replicas with stores of their own, over a network that can be cut.
+//! An in-process test cluster of replicas with their own stores, on a network that can be partitioned.
 
 use atoll_adapters::transport::memory::Network;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
@@ -19,10 +19,10 @@ pub type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 pub const CLUSTER: ClusterId = ClusterId(77);
 
-/// No condition takes longer, even on a busy machine.
+/// Timeout for any wait, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Entries between two snapshots.
+/// Number of log entries between snapshots.
 pub const SNAPSHOT: u64 = 50;
 
 #[derive(Default)]
@@ -37,7 +37,7 @@ pub fn address(node: u16) -> String {
 }
 
 impl Cluster {
-    /// As many nodes, from 1 on, all of which vote.
+    /// Creates a cluster of voters with the IDs 1 to `nodes`.
     pub async fn of(nodes: u16) -> Result<Cluster> {
         let mut cluster = Cluster::default();
         cluster.start(1).await?.found(CLUSTER, vec![(b"first".to_vec(), b"value".to_vec())]).await?;
@@ -47,17 +47,17 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts a node, from what its store has.
+    /// Starts a node from its store.
     pub async fn start(&mut self, node: u16) -> Result<Arc<Consensus>> {
         self.start_as(node, node).await
     }
 
-    /// Starts a node that takes the id of another for its own.
+    /// Starts a new node that has the same ID as an existing one.
     pub async fn stranger(&mut self, id: u16) -> Result<Arc<Consensus>> {
         self.start_as(100 + id, id).await
     }
 
-    /// Starts a node that is down at another address, with what its store has.
+    /// Restarts a stopped node from its store at a different address.
     pub async fn restart_elsewhere(&mut self, node: u16) -> Result<Arc<Consensus>> {
         if let Some(dir) = self.dirs.remove(&node) {
             self.dirs.insert(100 + node, dir);
@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     async fn start_as(&mut self, node: u16, id: u16) -> Result<Arc<Consensus>> {
-        let new = || tempfile::tempdir().expect("the tests need a place for their files");
+        let new = || tempfile::tempdir().expect("could not create a temporary directory");
         let dir = self.dirs.entry(node).or_insert_with(new);
         let store = open(dir.path().to_owned()).await?;
         let options = Options {
@@ -82,7 +82,7 @@ impl Cluster {
         Ok(consensus)
     }
 
-    /// Ends a node without a word to the others.
+    /// Stops a node without notifying its peers.
     pub async fn kill(&mut self, node: u16) -> Result<()> {
         self.network.kill(&address(node));
         if let Some((consensus, store)) = self.up.remove(&node) {
@@ -92,7 +92,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The disk of a node that is down is lost.
+    /// Deletes the disk of a stopped node.
     pub fn wipe(&mut self, node: u16) {
         self.dirs.remove(&node);
     }
@@ -101,19 +101,19 @@ impl Cluster {
         &self.up[&node].0
     }
 
-    /// The node that leads, as those that are up see it.
+    /// Waits until the running nodes report a running leader, and returns it.
     pub async fn leader(&self) -> Result<u16> {
         let mut leader = None;
-        eventually("a leader", || {
+        eventually("a leader is elected", || {
             let mut all = self.up.values().flat_map(|(node, _)| node.members());
             leader = all.find(|m| m.is_leader && self.up.contains_key(&m.node.0)).map(|m| m.node.0);
             leader.is_some()
         })
         .await?;
-        leader.ok_or_else(|| Error::internal("there was one"))
+        leader.ok_or_else(|| Error::internal("the leader was found above"))
     }
 
-    /// Makes a node the coordinator, in a new epoch.
+    /// Makes a node the coordinator in a new epoch.
     pub async fn coordinate(&self, node: u16) -> Result<Arc<dyn Site>> {
         let consensus = self.node(node);
         loop {
@@ -130,7 +130,7 @@ impl Cluster {
         }
     }
 
-    /// Cuts one node off from the others, in both directions.
+    /// Partitions one node from all others, in both directions.
     pub fn isolate(&self, node: u16) {
         for other in self.dirs.keys().filter(|other| **other != node) {
             self.network.cut(&address(node), &address(*other));
@@ -139,7 +139,7 @@ impl Cluster {
     }
 }
 
-/// Opens a store, whose last process may be about to end.
+/// Opens a store, retrying while its previous owner still holds the lock.
 async fn open(dir: PathBuf) -> Result<Arc<Store>> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -151,17 +151,17 @@ async fn open(dir: PathBuf) -> Result<Arc<Store>> {
     }
 }
 
-/// Does something with files that would keep other nodes from running.
+/// Runs blocking file I/O on another thread, so that it does not stall the other nodes.
 async fn unblocked<T: Send + 'static>(act: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(act).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
 }
 
-/// Waits for something to become true.
+/// Waits until `condition` is true.
 pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     while !holds() {
         if Instant::now() > until {
-            return Err(Error::new(ErrorKind::Internal, format!("it never came to be: {what}")));
+            return Err(Error::new(ErrorKind::Internal, format!("timed out waiting until {what}")));
         }
         sleep(Duration::from_millis(10)).await;
     }
@@ -184,5 +184,5 @@ pub async fn get(home: &Arc<dyn Site>, key: &str) -> Result<Option<String>> {
 }
 
 pub fn meta(branch: &Arc<dyn Branch>) -> &dyn atoll_ports::site::Meta {
-    branch.meta().expect("the home has them")
+    branch.meta().expect("the metadata site supports `Meta`")
 }

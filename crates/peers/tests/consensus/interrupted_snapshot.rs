@@ -1,6 +1,6 @@
-//! A cluster loses its power while a node takes in a snapshot: the node goes on when all are started again, whatever it had done by then.
+//! Tests that a node recovers if the cluster loses power at any point while the node installs a snapshot.
 //!
-//! All that a node has written is one journal, in the order of its commits: so what a crash leaves is a beginning of it.
+//! A node writes all its commits in order to one journal, so a crash leaves a prefix of that journal.
 
 use atoll_adapters::transport::memory::Network;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
@@ -19,10 +19,10 @@ use tempfile::TempDir;
 
 type TestResult = std::result::Result<(), Box<dyn std::error::Error>>;
 
-/// Entries between two snapshots.
+/// Number of log entries between snapshots.
 const SNAPSHOT: u64 = 20;
 
-/// What every commit ends with in the journal.
+/// The trailer of every commit in the journal.
 const END: &[u8] = b"FJL\x03";
 
 struct Node {
@@ -34,7 +34,7 @@ fn address(node: u16) -> String {
     format!("node{node}:1")
 }
 
-/// Opens a store, which tasks of its last owner may still have.
+/// Opens a store, retrying while tasks of its previous owner still hold it.
 async fn open(dir: &Path) -> Result<Arc<Store>> {
     let until = Instant::now() + Duration::from_secs(60);
     loop {
@@ -47,7 +47,7 @@ async fn open(dir: &Path) -> Result<Arc<Store>> {
     }
 }
 
-/// Does something with files that would keep other nodes from running.
+/// Runs blocking file I/O on another thread, so that it does not stall the other nodes.
 async fn unblocked<T: Send + 'static>(act: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(act).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
 }
@@ -68,7 +68,7 @@ async fn stop(network: &Network, node: u16, Node { consensus, store }: Node) -> 
     unblocked(move || store.close()).await
 }
 
-/// The values that all agree on, at the coordinator that a node becomes.
+/// Makes a node the coordinator and returns its metadata site.
 async fn coordinate(node: &Node, id: u16) -> Result<Arc<dyn Site>> {
     loop {
         node.consensus.caught_up().await?;
@@ -86,11 +86,11 @@ async fn coordinate(node: &Node, id: u16) -> Result<Arc<dyn Site>> {
 
 async fn put(home: &Arc<dyn Site>, key: &str, value: Vec<u8>) -> Result<()> {
     let branch = home.begin(BranchOptions::default()).await?;
-    branch.meta().expect("the home has them").put(key.as_bytes(), Some(value));
+    branch.meta().expect("the metadata site supports `Meta`").put(key.as_bytes(), Some(value));
     branch.commit().await.map(drop)
 }
 
-/// Whether a node has all that was committed, and can lead.
+/// Checks that a node has all committed entries and can act as the coordinator.
 async fn goes_on(node: &Node, id: u16) -> Result<()> {
     put(&coordinate(node, id).await?, "again", vec![]).await
 }
@@ -99,19 +99,19 @@ fn journal(dir: &Path) -> PathBuf {
     dir.join("lsm/0.jnl")
 }
 
-/// What was written to the journal, without the space that is allocated ahead.
+/// Reads the journal without its preallocated space.
 fn written(dir: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = fs::read(journal(dir))?;
     bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
     Ok(bytes)
 }
 
-/// Where commits end in a journal, from a place on, which is the first.
+/// Returns the offset `from`, followed by the end offset of each later commit in the journal.
 fn commits(journal: &[u8], from: usize) -> Vec<usize> {
     (from..=journal.len()).filter(|end| *end == from || journal[..*end].ends_with(END)).collect()
 }
 
-/// A copy of a data directory with another journal.
+/// Copies a data directory and replaces its journal.
 fn copy(from: &Path, bytes: &[u8]) -> io::Result<TempDir> {
     fn all(from: &Path, to: &Path) -> io::Result<()> {
         fs::create_dir_all(to)?;
@@ -146,20 +146,21 @@ async fn a_node_whose_power_fails_while_it_takes_in_a_snapshot_goes_on() -> Test
     put(&home, "small", vec![]).await?;
     three.consensus.caught_up().await?;
 
-    // While it is down, the others' logs are shortened, sooner or later. A snapshot has some size, as a catalog does, and so it takes a while to store it.
+    // While the node is down, the other nodes eventually compact their logs. The snapshot is as large as a real
+    // catalog, so storing it takes some time.
     stop(&network, 3, three).await?;
     let (mut whole, mut steps, mut attempts) = (vec![], vec![], 0);
-    // One commit for what lies in the log; a snapshot takes more.
+    // Catching up from the log takes one commit. Installing a snapshot takes more.
     while steps.len() < 3 {
         attempts += 1;
-        assert!(attempts < 20, "no snapshot was taken in");
+        assert!(attempts < 20, "no snapshot was installed");
         let before = written(dirs[2].path())?.len();
         put(&home, "large", vec![7; 4 << 20]).await?;
         for n in 0..4 * SNAPSHOT {
             put(&home, "small", vec![n as u8]).await?;
         }
         let three = start(&network, 3, dirs[2].path()).await?;
-        // It may have to hear from the leader first that there is more than it has.
+        // The node may need a message from the leader before it detects that it is behind.
         let until = Instant::now() + Duration::from_secs(3);
         while steps.len() < 3 && Instant::now() < until {
             three.consensus.caught_up().await?;
@@ -179,7 +180,7 @@ async fn a_node_whose_power_fails_while_it_takes_in_a_snapshot_goes_on() -> Test
     let mut stopped = vec![];
     for (step, end) in steps.iter().enumerate() {
         let dirs = [copy(dirs[1].path(), &other)?, copy(dirs[2].path(), &whole[..*end])?];
-        // The first one stays down, so that nothing is decided without the node.
+        // Node 1 stays down, so that no majority is possible without node 3.
         let three = start(&network, 3, dirs[1].path()).await?;
         let two = start(&network, 2, dirs[0].path()).await?;
         if let Err(error) = goes_on(&three, 3).await {

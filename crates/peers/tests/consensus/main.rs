@@ -1,4 +1,4 @@
-//! The replicated state machine, as the coordinator and the operator see it: over cuts, crashes and restarts.
+//! Tests for the replicated state machine through its public interface, with partitions, crashes and restarts.
 
 mod cluster;
 mod interrupted_snapshot;
@@ -61,16 +61,16 @@ async fn three_nodes_agree_over_the_death_of_the_leader() -> TestResult {
     for written in writing.collect::<Vec<_>>() {
         written.await??;
     }
-    // More than what is sent together otherwise.
+    // This value exceeds the normal size limit of an append request.
     put(&home, "large", &"x".repeat(2 << 20)).await?;
-    // Everybody knows that nobody is behind.
+    // Every node eventually reports a lag of zero for all members.
     let is_even = |node: u16| cluster.node(node).members().iter().all(|member| member.lag == Some(0));
-    eventually("it is known how far all are", || [1, 2, 3].into_iter().all(is_even)).await?;
+    eventually("all nodes report zero lag", || [1, 2, 3].into_iter().all(is_even)).await?;
     cluster.kill(leader).await?;
     for n in 0..20 {
         put(&home, &format!("after/{n}"), "x").await?;
     }
-    // Another coordinator sees all that was acknowledged.
+    // A new coordinator sees all acknowledged writes.
     let next = cluster.coordinate(others[1]).await?;
     let branch = begin(&next).await?;
     assert_eq!((meta(&branch).list(b"before/")?.len(), meta(&branch).list(b"after/")?.len()), (50, 20));
@@ -92,7 +92,7 @@ async fn a_coordinator_that_is_cut_off_learns_the_fate_of_its_commit() -> TestRe
     let new = cluster.coordinate(2).await?;
     assert_eq!(get(&new, "a").await?.as_deref(), Some("1"));
     put(&new, "a", "3").await?;
-    assert!(!waiting.is_finished(), "nothing at its side of the cut can tell");
+    assert!(!waiting.is_finished(), "the outcome cannot be known during the partition");
     cluster.network.heal();
     assert_eq!(waiting.await?.map_err(|e| e.kind()), Err(ErrorKind::CoordinatorChanged));
     assert_eq!(begin(&old).await.map(|_| ()).map_err(|e| e.kind()), Err(ErrorKind::CoordinatorChanged));
@@ -100,7 +100,7 @@ async fn a_coordinator_that_is_cut_off_learns_the_fate_of_its_commit() -> TestRe
     Ok(())
 }
 
-/// The coordinator writes through a leader to which its way is cut again and again, at any moment.
+/// The coordinator writes while its link to the leader is repeatedly cut at arbitrary times.
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_answers_neither_repeat_a_write_nor_hide_one() -> TestResult {
     let cluster = Cluster::of(3).await?;
@@ -118,7 +118,7 @@ async fn lost_answers_neither_repeat_a_write_nor_hide_one() -> TestResult {
         }
     });
     for n in 0..60u32 {
-        // A write that came again later would show here.
+        // An earlier write that was applied again would be visible here.
         let last = get(&home, "last").await?;
         assert_eq!(last, n.checked_sub(1).map(|last| last.to_string()));
         put(&home, "last", &n.to_string()).await?;
@@ -151,7 +151,7 @@ async fn all_nodes_come_back_from_their_stores() -> TestResult {
 async fn a_node_that_joins_late_is_sent_a_snapshot() -> TestResult {
     let mut cluster = Cluster::of(1).await?;
     let home = cluster.coordinate(1).await?;
-    // More than one piece of a snapshot.
+    // This makes the snapshot span several chunks.
     let large = "x".repeat(5 << 20);
     put(&home, "large", &large).await?;
     for n in 0..4 * SNAPSHOT {
@@ -169,33 +169,38 @@ async fn members_leave_and_come_back_with_an_empty_disk() -> TestResult {
     let mut cluster = Cluster::of(3).await?;
     let ids = |cluster: &Cluster| cluster.node(1).members().iter().map(|m| m.node.0).collect::<Vec<_>>();
     cluster.node(2).remove(NodeId(3)).await?;
-    eventually("two members", || ids(&cluster) == [1, 2]).await?;
-    eventually("it knows", || cluster.node(3).members().iter().all(|m| m.node != NodeId(3) || !m.voter)).await?;
-    eventually("it hears why", || *cluster.node(3).is_removed().borrow()).await?;
+    eventually("there are two members", || ids(&cluster) == [1, 2]).await?;
+    eventually("node 3 sees that it is not a voter", || {
+        cluster.node(3).members().iter().all(|m| m.node != NodeId(3) || !m.voter)
+    })
+    .await?;
+    eventually("node 3 detects its removal", || *cluster.node(3).is_removed().borrow()).await?;
     cluster.kill(3).await?;
     cluster.wipe(3);
     cluster.start(3).await?.join(&[address(2)]).await?;
-    eventually("three members", || ids(&cluster) == [1, 2, 3]).await?;
+    eventually("there are three members", || ids(&cluster) == [1, 2, 3]).await?;
 
-    // One that was not removed before: it has forgotten what it had acknowledged.
+    // A member that loses its disk without being removed has lost what it acknowledged, and must also rejoin.
     cluster.kill(2).await?;
     cluster.wipe(2);
     cluster.start(2).await?.join(&[address(3), address(1)]).await?;
     let home = cluster.coordinate(2).await?;
     assert_eq!(get(&home, "first").await?.as_deref(), Some("value"));
 
-    // The id of a node that is alive is taken.
+    // The ID of a live node cannot be reused.
     let stranger = cluster.stranger(3).await?;
     let refused = stranger.join(&[address(1)]).await;
     assert_eq!(refused.map_err(|e| e.kind()), Err(ErrorKind::DuplicateObject));
 
-    // Whoever leads can leave as well.
+    // The leader can be removed too.
     let leader = cluster.leader().await?;
     let rest: Vec<u16> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
     cluster.node(rest[0]).remove(NodeId(leader)).await?;
-    eventually("two members", || cluster.node(rest[1]).members().iter().map(|m| m.node.0).eq(rest.iter().copied()))
-        .await?;
-    eventually("it hears why", || *cluster.node(leader).is_removed().borrow()).await?;
+    eventually("there are two members", || {
+        cluster.node(rest[1]).members().iter().map(|m| m.node.0).eq(rest.iter().copied())
+    })
+    .await?;
+    eventually("the old leader detects its removal", || *cluster.node(leader).is_removed().borrow()).await?;
     put(&cluster.coordinate(rest[1]).await?, "a", "1").await?;
     assert!(rest.iter().all(|node| !*cluster.node(*node).is_removed().borrow()));
     Ok(())
@@ -221,7 +226,7 @@ async fn a_node_that_waits_is_taken_in() -> TestResult {
     let mut cluster = Cluster::of(2).await?;
     let spare = cluster.start(3).await?;
     let refusal = |invited: Result<NodeId, Error>| invited.map_err(|error| error.kind());
-    // Nobody is led into a cluster who does not wait for one.
+    // A node that is not waiting for an invitation rejects it.
     assert_eq!(refusal(cluster.node(2).invite(&address(3)).await), Err(ErrorKind::NotInPrerequisiteState));
     assert_eq!(refusal(cluster.node(2).invite(&address(1)).await), Err(ErrorKind::DuplicateObject));
     assert_eq!(refusal(cluster.node(2).invite("nobody:1").await), Err(ErrorKind::SiteUnavailable));
@@ -233,7 +238,7 @@ async fn a_node_that_waits_is_taken_in() -> TestResult {
     Ok(())
 }
 
-/// Refuses everybody, as a node of another cluster does.
+/// A handler that rejects every request, as a node of another cluster does.
 struct Elsewhere;
 
 #[dyn_async]
@@ -261,13 +266,13 @@ async fn a_member_does_not_look_for_others_in_another_cluster() -> TestResult {
     Ok(())
 }
 
-/// All nodes commit in an epoch, until one of them is fenced.
+/// Every node can commit in an epoch until it is fenced.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_fenced_commits_nothing_more() -> TestResult {
     let cluster = Cluster::of(3).await?;
     let home = cluster.coordinate(1).await?;
     put(&home, "a", "1").await?;
-    let epoch = cluster.node(1).register().borrow().ok_or("nobody coordinates")?.epoch;
+    let epoch = cluster.node(1).register().borrow().ok_or("there is no coordinator")?.epoch;
     let run = Consensus::draw_run();
     let other = cluster.node(2).home(epoch, run);
     put(&other, "a", "2").await?;

@@ -18,65 +18,67 @@ use futures::stream::BoxStream;
 /// Properties of sites that the planner and the catalog views need.
 #[dyn_async]
 pub trait SiteInfo: Send + Sync {
-    /// Approximate size of a fragment (of the copy that would be read).
+    /// Returns the approximate size of a fragment, based on the replica that would be read.
     fn statistics(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics;
 
-    /// Whether this node knows a site to be down.
+    /// Returns true if this node considers `site` to be down.
     fn is_down(&self, site: SiteId) -> bool;
 
-    /// As [`Site::answers_queries`](crate::site::Site::answers_queries).
+    /// Returns true if a site supports query pushdown. See
+    /// [`Site::answers_queries`](crate::site::Site::answers_queries).
     fn answers_queries(&self, site: SiteId) -> bool;
 
-    /// The statement that a query is at a site.
+    /// Returns the SQL text that `site` would execute for `query`.
     ///
     /// # Errors
     /// As [`Site::statement`](crate::site::Site::statement).
     fn statement(&self, site: SiteId, query: &SiteQuery) -> Result<String>;
 
-    /// The tables of a schema of a site, for adopting them.
+    /// Lists the tables in a schema of an external database, for adoption.
     ///
     /// # Errors
-    /// Those of [`Site::tables`](crate::site::Site::tables).
+    /// As [`Site::tables`](crate::site::Site::tables).
     async fn site_tables(&self, site: SiteId, schema: &str) -> Result<Vec<SiteTable>>;
 }
 
 /// Sequence values and hidden row ids, for DML and the sequence functions.
 #[dyn_async]
 pub trait SequenceAllocator: Send + Sync {
-    /// The next `count` values of a sequence, as the first of them (they are `increment` apart). Never given twice, whatever
-    /// crashes; not undone by a rollback.
+    /// Allocates `count` values of a sequence, `increment` apart, and returns the first. Values are never reused, even
+    /// after a crash or rollback.
     ///
     /// # Errors
     /// `SequenceExhausted`, `UndefinedTable`.
     async fn next_values(&self, sequence: RelationId, count: u32) -> Result<i64>;
 
-    /// Sets a sequence's position (`setval`): the next value is `value`, or the one after it when `called`.
+    /// Sets a sequence's position, as `setval` does. The next value is `value`, or its successor if `called` is true.
     ///
     /// # Errors
-    /// `UndefinedTable`, `InvalidParameterValue` outside its bounds.
+    /// `UndefinedTable`, or `InvalidParameterValue` if `value` is out of bounds.
     async fn set_sequence(&self, sequence: RelationId, value: i64, called: bool) -> Result<()>;
 
-    /// The last value that was given (for `SELECT last_value FROM s`), and whether any was.
+    /// Returns a sequence's `last_value` and whether any value has been allocated.
     ///
     /// # Errors
     /// `UndefinedTable`.
     async fn sequence_position(&self, sequence: RelationId) -> Result<(i64, bool)>;
 
-    /// `count` fresh hidden keys for rows of tables without a primary key, as the first of consecutive numbers.
+    /// Allocates `count` consecutive hidden keys for a table without a primary key and returns the first.
     fn row_ids(&self, count: u32) -> i64;
 }
 
 /// The advisory locks of sessions.
 #[dyn_async]
 pub trait AdvisoryLocks: Send + Sync {
-    /// Takes an advisory lock for a session of this node, if no other session has one that does not go with it.
+    /// Tries to acquire an advisory lock for a session on this node. Returns false if another session holds a
+    /// conflicting lock.
     ///
     /// # Errors
-    /// Those of asking the node that knows; `OutOfMemory`: there are too many.
+    /// Any error from contacting the coordinator, or `OutOfMemory` if there are too many locks.
     async fn take_advisory(&self, lock: AdvisoryLock) -> Result<bool>;
 
-    /// Gives advisory locks back, whether or not anybody awaits the answer: sessions of all nodes find them free then. What is no session's
-    /// any more is given back twice without harm.
+    /// Releases advisory locks on all nodes, even if the returned future is never awaited. Releasing a lock that is no
+    /// longer held is harmless.
     fn give_advisory(&self, locks: Vec<AdvisoryLock>) -> BoxFuture<'static, ()>;
 }
 
@@ -89,82 +91,95 @@ pub trait Maintenance: Send + Sync {
     /// Those of [`Catalog::apply`](atoll_model::Catalog::apply); what ended the move, if it is waited for.
     async fn move_fragment(&self, order: MoveOrder) -> Result<()>;
 
-    /// Gives a move up: the new copy is dropped.
+    /// Cancels a move and drops the new replica.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`: the fragment is not being moved.
+    /// `NotInPrerequisiteState` if the fragment is not being moved.
     async fn cancel_move(&self, table: &str, fragment: &str) -> Result<()>;
 
-    /// Rebuilds a replica or accepts a loss of data, and returns a sentence about each fragment that it has changed.
+    /// Rebuilds a replica or accepts data loss. Returns a message for each fragment that was changed.
     ///
     /// # Errors
-    /// `NotInPrerequisiteState`: there is no good replica to rebuild from, or nothing is lost; `SiteUnavailable`.
+    /// `NotInPrerequisiteState` if there is no up-to-date replica to rebuild from, or nothing is lost.
+    /// `SiteUnavailable`.
     async fn repair(&self, repair: Repair) -> Result<Vec<String>>;
 
-    /// Takes in the node that waits for that at this address (`host:port`), and returns when it has an embedded site.
+    /// Adds the node that is waiting to join at `address` (`host:port`). Returns once it has an embedded site.
     ///
     /// # Errors
-    /// `DuplicateObject`: there is a node of its number; `NotInPrerequisiteState`: it does not wait, or there is no cluster; `SiteUnavailable`: it is not reached, or takes long.
+    /// - `DuplicateObject` if a node with the same ID exists.
+    /// - `NotInPrerequisiteState` if the node is not waiting to join, or there is no cluster.
+    /// - `SiteUnavailable` if the node is unreachable or the operation times out.
     async fn add_node(&self, address: &str) -> Result<()>;
 
-    /// Moves fragments between embedded sites until all nodes have about as much, or a node has none. What was begun goes on without the caller.
+    /// Moves fragments between embedded sites until the nodes are roughly balanced or the leaving node is empty. Once
+    /// started, it continues even if the caller goes away.
     ///
     /// # Errors
-    /// `UndefinedObject`: there is no such node; `NotInPrerequisiteState`: what is at the node has no other place to go; what ended a move.
+    /// `UndefinedObject` if the node does not exist, `NotInPrerequisiteState` if its fragments cannot be placed
+    /// elsewhere, or the error that ended a move.
     async fn rebalance(&self, order: RebalanceOrder) -> Result<()>;
 
-    /// Waits until the copies at a site that is down are set aside.
+    /// Waits until the replicas on an unavailable site have been marked stale.
     ///
     /// # Errors
-    /// `SiteUnavailable`: that was not possible in time.
+    /// `SiteUnavailable` on timeout.
     async fn set_aside(&self, site: SiteId) -> Result<()>;
 
-    /// Finds out which member should lead a replica group, by a policy or by the group's own, and returns when that one does.
+    /// Elects a leader for a replica group, using the given policy or else the group's own. Returns once that member is
+    /// the leader.
     ///
     /// # Errors
-    /// `UndefinedObject`: there is no such group; `InvalidParameterValue`: no such policy; `SiteUnavailable`: no member can lead.
+    /// `UndefinedObject` if the group does not exist, `InvalidParameterValue` for an unknown policy, and
+    /// `SiteUnavailable` if no member can lead.
     async fn elect(&self, group: &str, policy: Option<&str>) -> Result<GroupElection>;
 
-    /// Ends what is prepared at the sites of a transaction whose decision nobody knows any more, as its name and `commit` say: the number of
-    /// branches that were ended.
+    /// Commits or rolls back the prepared branches of the transaction `name`, whose commit decision has been lost.
+    /// Returns the number of branches resolved.
     ///
     /// # Errors
-    /// `InvalidParameterValue` for what is no name; `UndefinedObject` when nothing of it is prepared; `NotInPrerequisiteState` when it was decided
-    /// otherwise, or will be without help; `SiteUnavailable` when not all sites can be asked.
+    /// - `InvalidParameterValue` if `name` is malformed.
+    /// - `UndefinedObject` if none of its branches is prepared.
+    /// - `NotInPrerequisiteState` if the opposite decision was made, or recovery will resolve it automatically.
+    /// - `SiteUnavailable` if a site cannot be queried.
     async fn resolve(&self, name: &str, commit: bool) -> Result<u64>;
 
-    /// Compares what lies at the sites with the catalog, and copies with each other: of these tables, or of all. Each table is read
-    /// in a read-only transaction of its own, in which its definition cannot change. Dropping the stream ends it.
+    /// Checks the stored data against the catalog and compares replicas with each other, for the given tables or all
+    /// tables. Each table is read in its own read-only transaction, during which its definition cannot change. Dropping
+    /// the stream cancels the check.
     ///
     /// # Errors
-    /// In the stream: `UndefinedTable`, `LockTimeout`. What concerns a single copy is a finding.
+    /// The stream may yield `UndefinedTable` or `LockTimeout`. A problem with a single replica is reported as a finding
+    /// instead.
     fn verify(&self, tables: Option<Vec<String>>) -> BoxStream<'static, Result<Verified>>;
 }
 
 /// The data behind the `atoll.*` system views.
 #[dyn_async]
 pub trait ClusterViews: Send + Sync {
-    /// Copies that are being built, or set aside, and how the last ones have ended, for `atoll.moves`.
+    /// Returns the replicas that are being backfilled or are stale, and recently finished moves, for `atoll.moves`.
     async fn moves(&self) -> Vec<MoveInfo>;
 
-    /// The replica groups, for `atoll.groups`. One whose driver does not answer is shown with that problem.
+    /// Returns the replica groups, for `atoll.groups`. If a group's driver does not respond, that is reported as the
+    /// group's problem.
     async fn groups(&self) -> Vec<GroupInfo>;
 
-    /// The copies of leaderless tables, and their stand-ins, by fragment.
+    /// Returns the replicas and stand-ins of leaderless tables, by fragment.
     async fn leaderless_copies(&self) -> Vec<CopyInfo>;
 
-    /// What conflicts have discarded of a leaderless table.
+    /// Returns the writes to a leaderless table that conflict resolution has discarded.
     async fn lost_updates(&self, table: RelationId) -> Vec<LostUpdate>;
 
-    /// Transactions that are open now, or decided and not yet applied at every site, for `atoll.transactions`.
+    /// Returns the transactions that are open, or decided but not yet applied on every site, for `atoll.transactions`.
     async fn transactions(&self) -> Vec<TransactionInfo>;
 
-    /// Which transactions wait for locks of which, for `atoll.waits`. Asks the other nodes, and databases.
+    /// Returns the (waiter, holder) pairs of lock waits, for `atoll.waits`. Queries the other nodes and external
+    /// databases.
     async fn waits(&self) -> Vec<(TransactionAt, TransactionAt)>;
 
-    /// Branches that are prepared at the sites now, for `atoll.in_doubt`. Asks every site.
+    /// Returns the branches that are currently prepared, for `atoll.in_doubt`. Queries every site.
     async fn in_doubt(&self) -> Vec<InDoubt>;
 
-    /// The last transactions over several sites that have ended, the newest first, for `atoll.transactions_log`.
+    /// Returns recently finished multi-site transactions, newest first, for `atoll.transactions_log`.
     async fn transactions_log(&self) -> Vec<EndedTransaction>;
 }

@@ -1,7 +1,7 @@
-//! A transaction over tables, as the query layer sees it.
+//! The query layer's interface to a transaction.
 //!
-//! A [`Transaction`] knows tables and fragments, not sites: it chooses the copy to read, writes every copy, keeps keys unique over
-//! fragments, enforces foreign keys, and moves rows whose fragment changes.
+//! A [`Transaction`] is addressed in terms of tables and fragments, not sites. It chooses the replica to read, writes
+//! to all replicas, enforces uniqueness across fragments, enforces foreign keys, and moves rows whose fragment changes.
 
 use super::Use;
 use crate::leaderless::SessionClock;
@@ -12,25 +12,25 @@ use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, IndexId, Result, Row, SiteId, Table, Timestamp, Value};
 use std::sync::Arc;
 
-/// What a transaction wants with a whole table.
+/// The mode of a table lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TableLock {
-    /// It will write rows.
+    /// Allows the transaction to write rows.
     Write,
-    /// It changes the definition: no other may write.
+    /// Allows the transaction to change the table's definition, and blocks all other writers.
     Exclusive,
 }
 
-/// One state of a fragment, as a site counts them.
+/// A site-local version of a fragment's contents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Version {
     /// The site.
     pub site: SiteId,
-    /// Its number there.
+    /// The version number on that site.
     pub number: u64,
 }
 
-/// One fragment of a table, as of the transaction's catalog.
+/// A fragment of a table in the transaction's catalog snapshot.
 #[derive(Clone, Debug)]
 pub struct FragmentRef {
     /// The table.
@@ -39,97 +39,104 @@ pub struct FragmentRef {
     pub at: usize,
 }
 
-/// A transaction. Calls may come from several tasks at once (partitions of one query), but statements come one at a time.
-/// Dropping it rolls it back.
+/// A transaction. Several tasks may call it concurrently for the partitions of one query, but statements run one at a
+/// time. Dropping it rolls it back.
 #[dyn_async]
 pub trait Transaction: Send + Sync {
-    /// Its number, for views and logs.
+    /// Returns the transaction's ID, for views and logs.
     fn id(&self) -> u64;
 
-    /// How it was begun.
+    /// Returns the options with which the transaction began.
     fn options(&self) -> BranchOptions;
 
-    /// The catalog that it sees: the committed one as of the statement's start, with the transaction's own DDL applied.
+    /// Returns the catalog that was committed when the statement started, with the transaction's own DDL applied.
     fn catalog(&self) -> Arc<Catalog>;
 
-    /// Starts a statement: in `ReadCommitted`, takes a new snapshot and catalog.
+    /// Starts a statement. In `ReadCommitted`, this takes a new snapshot and catalog.
     ///
     /// # Errors
     /// `SiteUnavailable`.
     async fn begin_statement(&self) -> Result<()>;
 
-    /// The next statement is the only one, and changes and locks nothing.
+    /// Declares that the next statement is the transaction's only one, and that it neither writes nor locks.
     fn reads_once(&self);
 
-    /// It is one of this session's, and writes to leaderless tables under this request id from now on.
+    /// Attaches the transaction to a session's clock, and sets the request ID for subsequent writes to leaderless
+    /// tables.
     fn belongs_to(&self, session: &Arc<SessionClock>, request: Option<&str>);
 
-    /// Applies DDL within the transaction. Takes the cluster's DDL lock and the exclusive locks of the tables concerned, which are
-    /// held to the end. Builds the entries of new indexes. Visible to others at commit, atomically with the data.
+    /// Applies DDL within the transaction and builds any new indexes. Acquires the cluster's DDL lock and exclusive
+    /// locks on the affected tables, and holds them until the transaction ends. The change becomes visible at commit,
+    /// atomically with the data.
     ///
     /// # Errors
-    /// Those of [`Catalog::apply`]; `LockTimeout`; `UniqueViolation` from a new index.
+    /// Any error from [`Catalog::apply`], `LockTimeout`, or `UniqueViolation` from a new index.
     async fn apply(&self, command: CatalogCommand) -> Result<()>;
 
-    /// Takes what [`apply`](Transaction::apply) would take for changing these tables, so that what is found out about their rows from now on stays true until they
-    /// are changed. In `ReadCommitted`, what is read next is what is committed then.
+    /// Acquires the locks that [`apply`](Transaction::apply) would need to alter these tables, so that their rows
+    /// cannot change between validation and the DDL. In `ReadCommitted`, subsequent reads see everything committed up
+    /// to this point.
     ///
     /// # Errors
-    /// `LockTimeout`, `Deadlock`; `SerializationFailure` when the catalog has changed since a stricter transaction began.
+    /// `LockTimeout`, `Deadlock`, or `SerializationFailure` if the catalog has changed since the start of a transaction
+    /// with a stricter isolation level.
     async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()>;
 
-    /// Locks a table as a whole.
+    /// Acquires a table lock.
     ///
     /// # Errors
-    /// `LockTimeout`, `Deadlock`; `SerializationFailure`, marked as before any effect, when the definition has changed since the
-    /// statement began. The lock is held then, so after another `begin_statement` the definition is the one that stays.
+    /// `LockTimeout` or `Deadlock`. `SerializationFailure`, marked as before any effect, if the table's definition has
+    /// changed since the statement began. In that case the lock is held, so the definition is stable after another
+    /// `begin_statement`.
     async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()>;
 
-    /// The row with this key (values of `Table::key`, in its order) in one fragment.
+    /// Looks up a row in one fragment. `key` holds the values of `Table::key`, in order.
     ///
     /// # Errors
-    /// Those of the site: as for every call below.
+    /// Any error from the site. This also applies to all methods below.
     async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>>;
 
-    /// As [`Transaction::get`], of the only row that the statement reads: its snapshot need not go with those of others. Of columns
-    /// other than those `wanted` (positions in the table) it may show NULL.
+    /// Like [`Transaction::get`], for the only row that the statement reads, so its snapshot need not be consistent
+    /// with other reads. Columns whose positions are not in `wanted` may be returned as NULL.
     ///
     /// # Errors
     /// As above.
     async fn get_alone(&self, fragment: &FragmentRef, key: &[Value], wanted: &[usize]) -> Result<Option<Row>>;
 
-    /// Scans one fragment; the copy is chosen by the table's `read_balance`. Also tells the site it chose.
+    /// Scans one fragment on the replica chosen by the table's `read_balance`. Returns the chosen site and the rows.
     ///
     /// # Errors
     /// As above.
     fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)>;
 
-    /// The answer of one site, at which all sources are, to a query.
+    /// Executes a pushed-down query on a site that stores all of its sources.
     ///
     /// # Errors
     /// As [`Branch::query`](crate::site::Branch::query).
     fn query(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream>;
 
-    /// The site whose copy a scan of this fragment would read now (the choice is kept for the statement).
+    /// Returns the site that a scan of this fragment would read. The choice is fixed for the rest of the statement.
     fn site_for_read(&self, fragment: &FragmentRef) -> SiteId;
 
-    /// Takes the list of the copies that the statement has used, ascending.
+    /// Returns and clears the sorted list of replicas that the statement has accessed.
     fn take_uses(&self) -> Vec<Use>;
 
-    /// Has the fragments noted that the statement reads from now on.
+    /// Starts recording the fragments that the statement reads.
     fn note_reads(&self);
 
-    /// Those that were noted, each once.
+    /// Returns the recorded fragments, without duplicates.
     fn noted_reads(&self) -> Vec<FragmentRef>;
 
-    /// The versions of fragments that the statement sees, if it belongs to a transaction in `ReadCommitted` that has written nothing and has
-    /// [its reads noted](Transaction::note_reads): a fragment of the same version has the same rows. `None`: one is not known, as where somebody is changing it, or may be.
+    /// Returns the versions of `fragments` in the statement's snapshot. Equal versions imply equal rows.
+    ///
+    /// Requires a `ReadCommitted` transaction that has written nothing and has called [`Transaction::note_reads`].
+    /// Returns `None` if a version is unknown, for example because a fragment may be changing concurrently.
     ///
     /// # Errors
-    /// Those of the sites.
+    /// Any error from the sites.
     async fn versions(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<Version>>>;
 
-    /// Locks rows of a fragment by key, at all its copies.
+    /// Locks rows of a fragment by key on all of its replicas.
     ///
     /// # Errors
     /// `LockTimeout`, `Deadlock`, `SerializationFailure`.
@@ -141,8 +148,8 @@ pub trait Transaction: Send + Sync {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>>;
 
-    /// The newest row of the whole table with these values of a unique index (`None`: the primary key), the values being locked
-    /// until the transaction ends: for ON CONFLICT. With the position of its fragment.
+    /// Finds the latest row with `values` in a unique index (`None` for the primary key), for ON CONFLICT. Searches the
+    /// whole table and locks the values until the transaction ends. Returns the fragment's position and the row.
     ///
     /// # Errors
     /// As `lock`.
@@ -153,28 +160,32 @@ pub trait Transaction: Send + Sync {
         values: &[Value],
     ) -> Result<Option<(usize, Row)>>;
 
-    /// The fragment where a row belongs (looks up the parent's row for derived fragmentation).
+    /// Returns the position of the fragment that a row belongs to. Looks up the parent row for derived fragmentation.
     ///
     /// # Errors
-    /// `CheckViolation`: no fragment takes it; `ForeignKeyViolation`: no parent row.
+    /// `CheckViolation` if no fragment accepts the row, and `ForeignKeyViolation` if the parent row does not exist.
     async fn place(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize>;
 
-    /// Writes rows: finds each one's fragment, writes all copies, checks uniqueness over the whole table and foreign keys, cascades.
-    /// NOT NULL, CHECK, defaults and types are the caller's. Rows to be updated or deleted have been locked.
+    /// Writes each row to all replicas of its fragment, checks table-wide uniqueness and foreign keys, and applies
+    /// cascades. The caller handles NOT NULL, CHECK, defaults and types, and must have locked the rows to update or
+    /// delete.
     ///
     /// # Errors
     /// `UniqueViolation`, `ForeignKeyViolation`, `CheckViolation` (no fragment), `ReadOnlyTransaction`, `OutOfMemory`.
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
 
-    /// The site that was down when a call failed, if its copies are being set aside for that: the transaction succeeds if it is run again
-    /// after [`Maintenance::set_aside`](super::Maintenance::set_aside).
+    /// The site that was down when a call failed, if its copies are being set aside for that: the transaction succeeds
+    /// if it is run again after [`Maintenance::set_aside`](super::Maintenance::set_aside).
     fn lost_copy(&self) -> Option<SiteId>;
 
-    /// Changes the row of a fragment with this key at its site, in one request: columns, by their positions, get the values of expressions over
-    /// the row as it is. Whether there is such a row; `None`, and nothing is done: lock it, and [`Transaction::write`].
+    /// Updates the row with `key` in a single request to its site. `set` pairs column positions with expressions over
+    /// the current row.
+    ///
+    /// Returns whether the row exists. Returns `None` without doing anything if this is not possible, in which case the
+    /// caller must lock the row and use [`Transaction::write`].
     ///
     /// # Errors
-    /// As `lock` and `write`, and of the expressions.
+    /// As `lock` and `write`, or any error from evaluating the expressions.
     async fn update_row(
         &self,
         fragment: &FragmentRef,
@@ -182,25 +193,27 @@ pub trait Transaction: Send + Sync {
         set: &[(usize, SiteExpr)],
     ) -> Result<Option<bool>>;
 
-    /// Has constraints that can be deferred (`None`: all) checked when the transaction ends, or from now on with each write, and now for what was written.
+    /// Sets the named deferrable constraints (`None` for all) to deferred or immediate. Making a constraint immediate
+    /// also runs its pending checks.
     ///
     /// # Errors
-    /// `UndefinedObject`; `WrongObjectType`: one cannot be deferred; `ForeignKeyViolation`.
+    /// `UndefinedObject`, `WrongObjectType` if a constraint is not deferrable, or `ForeignKeyViolation`.
     async fn set_constraints(&self, names: Option<&[String]>, deferred: bool) -> Result<()>;
 
-    /// Marks a place to return to.
+    /// Creates a savepoint.
     fn savepoint(&self) -> u64;
 
-    /// Undoes writes and DDL since. Locks stay.
+    /// Undoes all writes and DDL since `savepoint`. Locks are retained.
     fn rollback_to(&self, savepoint: u64);
 
-    /// Whether anything was written.
+    /// Returns true if the transaction has written anything.
     fn has_writes(&self) -> bool;
 
-    /// Whether events were written that consumers wait for.
+    /// Returns true if the transaction has written events to a topic that has consumers.
     fn has_events(&self) -> bool;
 
-    /// Takes what was written to a topic at a broker, which is no [write](Transaction::has_writes): whoever commits has to send it first.
+    /// Takes the rows written to a broker-backed topic. They do not count as [writes](Transaction::has_writes), and the
+    /// caller must send them before committing.
     fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)>;
 
     /// Commits.

@@ -1,4 +1,4 @@
-//! A transaction's part at one participant, and what is asked of it. Its contract is at the head of [`crate::site`].
+//! Branches (a transaction's part at one participant) and their request types. See [`crate::site`] for the contract.
 
 use super::{PreparedName, Replica};
 use crate::digest::{self, Digest};
@@ -9,7 +9,8 @@ use atoll_model::{Error, IndexId, Result, Row, Table, Timestamp, Value};
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
-/// Which entries of an order to read. Bounds are prefixes of the key: `Included([1])` of a key `(a, b)` takes every `b`.
+/// A range of primary key or index entries. Bounds are key prefixes: for a key `(a, b)`, `Included([1])` includes every
+/// `b`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct KeyRange {
     /// Lower bound.
@@ -19,27 +20,27 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
-    /// Everything.
+    /// The unbounded range.
     pub const ALL: KeyRange = KeyRange { lower: Bound::Unbounded, upper: Bound::Unbounded };
 
-    /// All entries that begin with these values.
+    /// Returns the range of all entries that start with `values`.
     pub fn prefix(values: Vec<Value>) -> Self {
         KeyRange { lower: Bound::Included(values.clone()), upper: Bound::Included(values) }
     }
 }
 
-/// A scan of one copy.
+/// A request to scan one replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ScanRequest {
-    /// Positions in `Table::columns` to return, in this order; may be empty (only the number of rows counts).
+    /// The positions in `Table::columns` to return, in this order. May be empty if only the row count matters.
     pub columns: Vec<usize>,
-    /// The order to follow: `None`: the key's; otherwise an index's.
+    /// The index to scan, or `None` for the primary key.
     pub index: Option<IndexId>,
-    /// Which part of it, in terms of the key's or the index's columns. NULLs are last in an index.
+    /// The range to scan, in terms of the key's or the index's columns. NULLs sort last in an index.
     pub range: KeyRange,
-    /// Backwards.
+    /// True to scan in descending order.
     pub reverse: bool,
-    /// Stop after so many rows.
+    /// The maximum number of rows to return.
     pub limit: Option<usize>,
     /// Rows per batch.
     pub batch_size: usize,
@@ -48,132 +49,137 @@ pub struct ScanRequest {
 /// Strength of a row lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LockMode {
-    /// `FOR SHARE`, and a child's hold on its parent's row.
+    /// Used by `FOR SHARE` and for the parent row of a foreign key.
     Shared,
-    /// `FOR UPDATE`, and every write.
+    /// Used by `FOR UPDATE` and by every write.
     Exclusive,
 }
 
-/// What to do when a lock is taken.
+/// The behavior when another transaction holds a conflicting lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LockWait {
     /// Wait up to `lock_timeout`.
     Wait,
-    /// Fail at once with 55P03.
+    /// Fail immediately with 55P03.
     NoWait,
-    /// Leave the row out.
+    /// Skip the row.
     SkipLocked,
 }
 
-/// A locked row.
+/// The result of locking a row.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LockedRow {
-    /// False with `SkipLocked` when another holds it: the other fields say nothing then.
+    /// False if `SkipLocked` skipped the row, in which case the other fields are meaningless.
     pub locked: bool,
-    /// The newest committed row (or the branch's own), which now nobody else can change; `None`: there is none.
+    /// The latest committed row or the branch's own version, which no other transaction can now change. `None` if the
+    /// row does not exist.
     pub row: Option<Row>,
-    /// Whether it differs from the one in the statement's snapshot: in `ReadCommitted` the caller evaluates the statement anew
-    /// (in the stricter levels `lock` has failed with 40001).
+    /// True if the row differs from the statement's snapshot. In `ReadCommitted` the caller must then re-evaluate the
+    /// statement. At stricter levels `lock` fails with 40001 instead.
     pub changed: bool,
 }
 
-/// A change of one row. Rows are whole: one value for each live column.
+/// A change to one row. Rows are complete, with one value for each live column.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RowChange {
-    /// A new row.
+    /// Inserts a row.
     Insert(Row),
-    /// A row in the place of another; the key may differ.
+    /// Replaces a row. The key may change.
     Update {
-        /// The row as it is.
+        /// The current row.
         old: Row,
-        /// The row as it shall be.
+        /// The new row.
         new: Row,
     },
-    /// No more row.
+    /// Deletes a row.
     Delete(Row),
 }
 
-/// What a participant says of a copy's rows and its fragment.
+/// The result of a participant's check that a replica's rows belong to its fragment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Belonging {
-    /// All of them belong to it.
+    /// All rows belong to the fragment.
     All,
-    /// Some do not.
+    /// Some rows do not belong to the fragment.
     AllBut(Misplaced),
-    /// It cannot tell as Atoll does, so that whoever asks has to look at each row.
+    /// The participant cannot evaluate the bounds as Atoll does, so the caller must check each row.
     Unknown,
 }
 
-/// Rows of a copy that do not belong to its fragment.
+/// The rows of a replica that do not belong to its fragment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Misplaced {
-    /// How many.
+    /// The number of misplaced rows.
     pub rows: u64,
     /// The key of one of them.
     pub key: Vec<Value>,
-    /// That row's values of the columns by which the table is fragmented.
+    /// That row's fragmentation key values.
     pub place: Vec<Value>,
 }
 
-/// What a copy's storage is otherwise than the table's definition says.
+/// A difference between a replica's physical schema and the table definition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Drift {
-    /// The column, index or table of the site that it is about.
+    /// The affected column, index or table on the site.
     pub object: String,
-    /// What is there, and what should be.
+    /// A description of the actual and expected state.
     pub detail: String,
-    /// Whether rows of the copy can be read in spite of it.
+    /// True if the replica's rows can still be read.
     pub readable: bool,
 }
 
-/// A transaction's part at one participant. Calls may come from several tasks at once.
+/// A transaction's part at one participant. Several tasks may call it concurrently.
 #[dyn_async]
 pub trait Branch: Send + Sync {
-    /// The timestamp of the current snapshot.
+    /// Returns the timestamp of the current snapshot.
     fn snapshot(&self) -> Timestamp;
 
-    /// Takes a new snapshot in `ReadCommitted`; otherwise does nothing. An engine may put off taking it to the first read.
+    /// Takes a new snapshot in `ReadCommitted`, and does nothing at other levels. An engine may defer the snapshot
+    /// until the first read.
     fn begin_statement(&self);
 
-    /// Takes the snapshot now that the next read would take: for reads of several sites, whose snapshots have to fit each other.
-    /// Does nothing where there is none to take (see [`crate::site`]).
+    /// Takes a deferred snapshot immediately, so that the snapshots of several sites are consistent. Does nothing if no
+    /// snapshot is pending (see [`crate::site`]).
     ///
     /// # Errors
     /// `SiteUnavailable`.
     async fn take_snapshot(&self) -> Result<()>;
 
-    /// The row with this key in the branch's view. [`LockedRow::changed`] does not tell of changes to what only this has read.
+    /// Looks up a row by key in the branch's view. [`LockedRow::changed`] does not report changes to rows that were
+    /// only read with this method.
     ///
     /// # Errors
-    /// `DataCorrupted`, `Io`, `SiteUnavailable`: as for every call below.
+    /// `DataCorrupted`, `Io` or `SiteUnavailable`. This also applies to all methods below.
     async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>>;
 
-    /// Rows in the branch's view, as batches whose columns are those asked for.
+    /// Scans rows in the branch's view and returns batches of the requested columns.
     ///
     /// # Errors
     /// As above.
     fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream>;
 
-    /// The answer to a query in the branch's view, as batches whose columns are its outputs.
+    /// Executes a query in the branch's view and returns batches of its output columns.
     ///
     /// # Errors
     /// As [`Site::statement`](super::Site::statement), and as above.
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
         let _ = query;
-        Err(Error::unsupported("a site that only scans is not supported"))
+        Err(Error::unsupported("query pushdown is not supported by this site"))
     }
 
-    /// Locks rows by key and reads what they are now. A row's lock is one for all its copies at a participant. A key without a row
-    /// need not be locked: that is what [`Branch::find_unique`] is for.
+    /// Locks rows by key and returns their latest versions. One lock covers all replicas of a row at a participant.
+    /// Keys without a row need not be locked; use [`Branch::find_unique`] for that.
     ///
     /// # Errors
     /// `LockTimeout`, `Deadlock`, `SerializationFailure`.
     async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>>;
 
-    /// The newest row (committed or the branch's own) with these values in a unique index (`None`: the key itself), after having
-    /// locked the values, so that the answer stays true until the branch ends: for this copy, and against all others that look for
-    /// or bring the same values at this participant, whatever the fragment. Used before inserting when uniqueness spans fragments,
-    /// for ON CONFLICT and for foreign keys.
+    /// Locks `values` in a unique index (`None` for the primary key) and returns the latest matching row, either
+    /// committed or the branch's own.
+    ///
+    /// The result stays valid for this replica until the branch ends. The lock also applies to all other transactions
+    /// that look up or insert the same values in any fragment at this participant. Used for uniqueness checks across
+    /// fragments, ON CONFLICT and foreign keys.
     ///
     /// # Errors
     /// As `lock`.
@@ -185,48 +191,56 @@ pub trait Branch: Send + Sync {
         mode: LockMode,
     ) -> Result<Option<Row>>;
 
-    /// Applies changes in order. Checks keys and unique indexes within this copy's fragment; index entries of all deletes and
-    /// updates of one call are removed before the new ones are checked.
+    /// Applies changes in order, checking the primary key and unique indexes within this replica's fragment. The old
+    /// index entries of all deletes and updates in a call are removed before the new entries are checked.
     ///
     /// # Errors
-    /// `UniqueViolation` (with the constraint and PostgreSQL's detail), `OutOfMemory` when the transaction grows beyond its limit.
+    /// `UniqueViolation`, with the constraint name and PostgreSQL's DETAIL. `OutOfMemory` if the transaction exceeds
+    /// its size limit.
     async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()>;
 
-    /// As [`Branch::apply`] to a leaderless table, for a request that is to count once.
+    /// Like [`Branch::apply`], for a request to a leaderless table that must take effect only once.
     ///
     /// # Errors
-    /// The same; `UniqueViolation` of [`REQUEST_CONSTRAINT`](atoll_model::leaderless::REQUEST_CONSTRAINT): another transaction has done it.
+    /// As `apply`, or a `UniqueViolation` of [`REQUEST_CONSTRAINT`](atoll_model::leaderless::REQUEST_CONSTRAINT) if
+    /// another transaction has executed the request.
     async fn apply_once(&self, at: &Replica, _changes: Vec<RowChange>, _request: &str) -> Result<()> {
-        Err(Error::unsupported(format!("request ids at this copy of table \"{}\" are not supported", at.table.name)))
+        Err(Error::unsupported(format!("request ids are not supported by this replica of table \"{}\"", at.table.name)))
     }
 
-    /// Gives columns of the row with this key, by their positions, the values of expressions over the row as it is (source 0), in one
-    /// request: what [`Branch::lock`] and [`Branch::apply`] do in two. The columns are not part of the key or of a unique index. Whether
-    /// there is such a row.
+    /// Updates the row with `key` in one request instead of [`Branch::lock`] followed by [`Branch::apply`]. Returns
+    /// true if the row exists.
+    ///
+    /// `set` pairs column positions with expressions over the current row (source 0). The columns must not be part of
+    /// the primary key or a unique index.
     ///
     /// # Errors
-    /// As `lock` and `apply`; of the expressions; `NotSupported` by a site that does not say [`Site::updates_rows`](super::Site::updates_rows).
+    /// As `lock` and `apply`, or any error from evaluating the expressions. `NotSupported` unless
+    /// [`Site::supports_update_row`](super::Site::supports_update_row) is true.
     async fn update_row(&self, at: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
         let _ = (key, set);
-        Err(Error::unsupported(format!("an update of table \"{}\" in one request is not supported", at.table.name)))
+        Err(Error::unsupported(format!("updating table \"{}\" in a single request is not supported", at.table.name)))
     }
 
-    /// Fills a new index from the rows that are there.
+    /// Builds a new index from the existing rows.
     ///
     /// # Errors
     /// `UniqueViolation`.
     async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()>;
 
-    /// Makes the copy's storage fit the table's definition. `before`: the definition until now, by which it was made; `None`: a new
-    /// copy, whose storage may be there already, but empty. Indexes that are new on a table that is not are
-    /// left to [`Branch::build_index`]. Undone with the branch.
+    /// Creates or alters the replica's storage to match the table definition. The change is rolled back with the
+    /// branch.
+    ///
+    /// `before` is the previous definition, or `None` for a new replica, whose storage may already exist if it is
+    /// empty. New indexes on an existing table are left to [`Branch::build_index`].
     ///
     /// # Errors
-    /// `NotSupported`, with the reason: the engine cannot hold such a table; `DatatypeMismatch`: an adopted table is another;
-    /// `DuplicateTable`: where a new copy should be is one with rows.
+    /// - `NotSupported`, with the reason, if the engine cannot store such a table.
+    /// - `DatatypeMismatch` if an adopted table does not match the definition.
+    /// - `DuplicateTable` if the storage for a new replica already contains rows.
     async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()>;
 
-    /// Has the participant itself look for rows of a copy that do not belong to its fragment.
+    /// Makes the participant search a replica for rows that do not belong to its fragment.
     ///
     /// # Errors
     /// As [`Branch::get`].
@@ -235,7 +249,8 @@ pub trait Branch: Send + Sync {
         Ok(Belonging::Unknown)
     }
 
-    /// The digest of the rows in a range of the key, which is the same for the same rows at every engine (see [`crate::digest`]).
+    /// Returns the digest of the rows in a key range. Equal rows have equal digests in every engine (see
+    /// [`crate::digest`]).
     ///
     /// # Errors
     /// As [`Branch::get`].
@@ -246,7 +261,7 @@ pub trait Branch: Send + Sync {
         }
     }
 
-    /// The digest as the site itself computes it; `None`: it cannot, for this table.
+    /// Computes the digest on the site itself. Returns `None` if the site cannot do so for this table.
     ///
     /// # Errors
     /// As [`Branch::get`].
@@ -255,8 +270,8 @@ pub trait Branch: Send + Sync {
         Ok(None)
     }
 
-    /// The number of the copy's state that the running statement sees, if the site counts them: no other state of it gets that number. `None`: it does not, or there is
-    /// a newer one.
+    /// Returns a number that uniquely identifies the state of the replica that the current statement sees. Returns
+    /// `None` if the site does not track versions or a newer state exists.
     ///
     /// # Errors
     /// As [`Branch::get`].
@@ -265,7 +280,7 @@ pub trait Branch: Send + Sync {
         Ok(None)
     }
 
-    /// Compares the copy's storage with the table's definition, where somebody else can have changed it.
+    /// Compares the replica's physical schema with the table definition, on sites where it can be changed externally.
     ///
     /// # Errors
     /// As [`Branch::get`].
@@ -274,57 +289,63 @@ pub trait Branch: Send + Sync {
         Ok(vec![])
     }
 
-    /// Deletes all rows of an adopted copy, for TRUNCATE: other copies are given a new id instead, and purged.
+    /// Deletes all rows of an adopted replica, for TRUNCATE. Other replicas get a new fragment ID and are purged
+    /// instead.
     ///
     /// # Errors
-    /// `NotSupported` by an engine whose tables cannot be adopted; as [`Branch::apply`].
+    /// `NotSupported` if the engine does not support adoption, or as [`Branch::apply`].
     async fn clear(&self, at: &Replica) -> Result<()> {
-        Err(Error::unsupported(format!("TRUNCATE of an adopted copy of table \"{}\" is not supported", at.table.name)))
+        Err(Error::unsupported(format!(
+            "TRUNCATE of an adopted replica of table \"{}\" is not supported",
+            at.table.name
+        )))
     }
 
-    /// The node's own values, where this participant keeps them.
+    /// Returns the node's metadata store, if this participant holds it.
     fn meta(&self) -> Option<&dyn Meta>;
 
-    /// The number under which the participant knows the owner of the branch's locks; 0: it has none.
+    /// Returns the participant's ID for the owner of this branch's locks, or 0 if it has none.
     fn lock_owner(&self) -> u64;
 
-    /// Owners of locks for which the branch waits now, where the participant is in this process; see [`Site::waits`](super::Site::waits).
+    /// Returns the owners of the locks that the branch is waiting for, if the participant is in this process. See
+    /// [`Site::waits`](super::Site::waits).
     fn blocked_by(&self) -> Vec<u64>;
 
-    /// Marks a place to return to.
+    /// Creates a savepoint.
     fn savepoint(&self) -> u64;
 
-    /// Undoes what was written since. Locks stay.
+    /// Undoes all writes since `savepoint`. Locks are retained.
     fn rollback_to(&self, savepoint: u64);
 
-    /// Whether anything was written.
+    /// Returns true if the branch has written anything.
     fn has_writes(&self) -> bool;
 
-    /// Whether it has locked rows or values, on which what the transaction writes elsewhere may rest: then the locks have to last until
-    /// that is decided. True also when the locks are gone with a savepoint.
+    /// Returns true if the branch has locked rows or values, even if a savepoint rollback has since released them.
+    /// Writes at other participants may depend on these locks, so they must be held until the commit is decided.
     fn has_locks(&self) -> bool;
 
-    /// Commits. One-phase: this is the only participant with writes.
+    /// Commits in one phase, for use when this is the only participant with writes.
     ///
     /// # Errors
-    /// `SerializationFailure` (determinate: rolled back); `StatementCompletionUnknown` (indeterminate); `DiskFull`.
+    /// `SerializationFailure` (determinate: rolled back), `StatementCompletionUnknown` (indeterminate), or `DiskFull`.
     async fn commit(&self) -> Result<Timestamp>;
 
-    /// First phase of two: what the branch has done is durable and can be committed whatever happens. It ends for this transaction;
-    /// [`Site::finish`](super::Site::finish) decides what becomes of it.
+    /// Runs the first phase of two-phase commit. Afterwards the branch is durable and guaranteed to be committable. It
+    /// is detached from this transaction and must be resolved with [`Site::finish`](super::Site::finish).
     ///
     /// # Errors
-    /// As `commit`, and then there is nothing to finish, except after `SiteUnavailable`, when there may be. `NotSupported`: the
-    /// participant does not take part in two phases; its own `commit`, made last, can be the decision.
+    /// As `commit`. Nothing is prepared after an error, except possibly after `SiteUnavailable`. `NotSupported` if the
+    /// participant does not support two-phase commit; its own `commit`, made last, can then serve as the decision.
     async fn prepare(&self, name: &PreparedName) -> Result<()>;
 
-    /// Rolls back and gives the locks back.
+    /// Rolls back the branch and releases its locks.
     fn rollback(&self);
 }
 
-/// Small values of the node's own (the catalog, sequence positions, decisions), kept atomically with the rest of a branch.
+/// A store for the node's small metadata values (the catalog, sequence positions, commit decisions), which commit
+/// atomically with the rest of a branch.
 pub trait Meta {
-    /// Stores a value, or removes it.
+    /// Stores a value, or removes it if `value` is `None`.
     fn put(&self, key: &[u8], value: Option<Vec<u8>>);
 
     /// Reads a value.
@@ -333,12 +354,12 @@ pub trait Meta {
     /// As [`Branch::get`].
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
-    /// All values whose keys begin so, with their keys, in order.
+    /// Returns all entries whose keys start with `prefix`, in key order.
     ///
     /// # Errors
     /// As [`Branch::get`].
     fn list(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>>;
 
-    /// From now on the branch's commit waits for the disk, whatever it was begun with.
+    /// Makes the branch's commit durable regardless of `synchronous_commit`.
     fn require_durable(&self);
 }

@@ -1,32 +1,33 @@
-//! The coordinator of one transaction: two-phase commit with presumed abort, as a state machine.
+//! The coordinator of one transaction: a state machine for two-phase commit with presumed abort.
 //!
 //! ```text
 //!            all voted              admitted           recorded                all applied
-//!  Voting ───────────────► Entering ────────► Logging ─────────► Applying ───────────────────► Over
-//!    │  no, lost, late        │                  │ lost                                          ▲
-//!    ├────────────────────────┘                  ▼        it is there: Applying                  │
-//!    │                                        Asking ────► it will never be: Aborting            │
+//!  Voting ───────────────► Entering ────────► Logging ─────────► Applying ───────────────────► Done
+//!    │  no, lost, timeout     │                  │ lost                                          ▲
+//!    ├────────────────────────┘                  ▼        recorded: Applying                     │
+//!    │                                       Querying ───► not recorded: Aborting                │
 //!    ▼                                                                                           │
 //!  Aborting ─────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! * *Nobody wrote*: branches end, and that is all. *One wrote*: its commit is the transaction's, with no other message.
-//! * *Several wrote*: all prepare in parallel. When the last has voted yes, the decision is recorded durably, and not
-//!   before that record is known to be durable is any prepared branch committed. Commits are repeated until each participant
-//!   has acknowledged; then the record is forgotten. An abort is recorded nowhere.
-//! * *Last agent*: the one participant that records decisions itself does not prepare. Once the others have, its commit writes
-//!   the record in the same durable write, and so is the decision.
-//! * Branches that only read are let go at once, or vote by ending if their engine validates reads.
+//! * *No writer*: the branches just end.
+//! * *One writer*: its one-phase commit is the commit of the transaction.
+//! * *Several writers*: all prepare in parallel. When all have voted yes, the decision is recorded durably, and only
+//!   then are the prepared branches committed. Commit requests are retried until every participant has acknowledged.
+//!   The record is then deleted. Aborts are not recorded.
+//! * *Last agent*: one participant that can record decisions does not prepare. After the others have prepared, it
+//!   commits and stores the record in the same durable write, so its commit is the decision.
+//! * Read-only branches are released immediately. If their engine validates reads, they vote by ending.
 //!
-//! Invariant: after [`Effect::Log`] was asked for, nothing is aborted unless it is certain that the record is not there and never
-//! will be; before [`Input::Logged`], no prepared branch is committed.
+//! Invariants: after [`Effect::Log`] is emitted, the transaction aborts only if it is certain that the record does not
+//! exist and never will. No prepared branch is committed before [`Input::Logged`].
 //!
-//! The second phase begins with [`Effect::Enter`], which [`crate::snapshot`] admits, so that a read over several sites can
-//! keep it out of the moment in which it opens its snapshots. With a last agent that comes before the record, because the record
-//! makes the agent's writes visible; otherwise after it, to keep the time short.
+//! The second phase starts with [`Effect::Enter`], which [`crate::snapshot`] must admit. This lets a read across
+//! several sites delay commits while it opens its snapshots. With a last agent, admission precedes the record, because
+//! the record makes the agent's writes visible. Otherwise it follows the record, to keep the commit window short.
 //!
-//! The client is answered when the outcome is the same at all sites, or when `timeout` has passed since the beginning: with the decision
-//! if there is one, with 40003 if nobody can know.
+//! The client gets its response when the outcome is the same at all sites, or when `timeout` has elapsed since the
+//! start. In the latter case, the response is the decision if it is known, and SQLSTATE 40003 otherwise.
 
 mod plan;
 mod text;
@@ -43,14 +44,15 @@ use plan::Plan;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a commit waits.
+/// Timeouts and other settings of a commit.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// For the votes; for the answer to any one request; and the client, for its answer, since the beginning.
+    /// Timeout for the votes, for each single request, and for the client's response, measured from the start of the
+    /// commit.
     pub timeout: Duration,
-    /// Between attempts.
+    /// Backoff between retries.
     pub retry: Backoff,
-    /// For what the client is told.
+    /// Participant names for error messages.
     pub names: Names,
 }
 
@@ -60,18 +62,19 @@ impl Default for Options {
     }
 }
 
-/// What the coordinator hears. What does not fit its state, such as the second copy of an answer, changes nothing.
+/// An event for the coordinator. An input that does not apply to the current state, such as a duplicate response, is
+/// ignored.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A validated read-only branch has ended well.
+    /// A validated read-only branch ended successfully.
     Ended(ParticipantId),
-    /// The branch is prepared: durable, and able to commit whatever happens.
+    /// The branch is prepared: it is durable and guaranteed to be able to commit.
     Prepared(ParticipantId),
-    /// The branch could not end, prepare or commit in one phase, and is rolled back for certain.
+    /// The branch could not end, prepare or commit in one phase, and is certainly rolled back.
     Refused(ParticipantId, Error),
-    /// No answer to the last request will come, so nobody knows what it did.
+    /// The last request will get no response, so its outcome is unknown.
     Lost(ParticipantId),
-    /// The branch is committed, durably, and seen by every snapshot opened from now on.
+    /// The branch is durably committed and visible to every later snapshot.
     Committed(ParticipantId),
     /// The branch is rolled back.
     Aborted(ParticipantId),
@@ -81,66 +84,71 @@ pub enum Input {
     Admitted,
     /// The decision is recorded durably; with a last agent, its branch is committed as well.
     Logged,
-    /// The decision is not recorded and never will be (and the last agent's branch is rolled back).
+    /// The decision is not recorded and never will be. The last agent's branch, if any, is rolled back.
     LogRefused(Error),
-    /// Nobody knows whether the decision is recorded.
+    /// It is unknown whether the decision is recorded.
     LogLost,
-    /// The answer to [`Effect::AskLog`]: whether the decision is recorded.
+    /// The response to [`Effect::QueryLog`]: true if the decision is recorded.
     LogHas(bool),
-    /// The client would rather have it aborted. Without effect once the decision may be recorded.
+    /// The client requests an abort. Ignored once the decision may have been recorded.
     Cancel,
     /// Time has passed.
     Tick,
 }
 
-/// What the coordinator wants done.
+/// An action that the driver must execute.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Let the read-only branch go. No answer is expected.
+    /// Release the read-only branch. No response is expected.
     Release(ParticipantId),
-    /// End the read-only branch: `Ended`, `Refused` or `Lost`.
+    /// End the read-only branch. Responses: `Ended`, `Rejected` or `Lost`.
     End(ParticipantId),
-    /// Prepare the branch under [`Commit::gid`]: `Prepared`, `Refused` or `Lost`.
+    /// Prepare the branch under the name [`Commit::gid`]. Responses: `Prepared`, `Rejected` or `Lost`.
     Prepare(ParticipantId),
-    /// Commit the branch, which is not prepared: `Committed`, `Refused` or `Lost`. Without an answer in time its connection is of no more use.
+    /// Commit the branch without preparing it. Responses: `Committed`, `Rejected` or `Lost`. After a timeout, the
+    /// branch's connection must not be reused.
     CommitOnePhase(ParticipantId),
-    /// Ask for the beginning of the second phase, at these participants: `Admitted`.
+    /// Request permission to start the second phase at these participants. Response: `Admitted`.
     Enter(Vec<ParticipantId>),
-    /// Record the decision durably, together with the commit of the last agent if there is one: `Logged`, `LogRefused` or `LogLost`.
+    /// Record the decision durably, atomically with the commit of the last agent if there is one. Responses: `Logged`,
+    /// `LogRejected` or `LogLost`.
     Log {
-        /// The record.
+        /// The decision record.
         decision: Decision,
         /// The participant whose branch commits in the same durable write.
         with: Option<ParticipantId>,
     },
-    /// Find out whether the decision is recorded: `LogHas`, or `LogLost` if that cannot be found out now. The answer must be final: if it is "no", a write that is still under way must
-    /// never succeed. The node's own log orders the question behind the write; a ledger is asked by writing the opposite
-    /// record under the same key, which waits for the write under way or makes it fail.
+    /// Check whether the decision is recorded. Responses: `LogQueried`, or `LogLost` if the check fails.
+    ///
+    /// The result must be final: after a negative result, a write that is still in flight must never succeed. The
+    /// node's own log orders the query after the write. A ledger is queried by writing an abort record under the same
+    /// key, which waits for the write in flight or makes it fail.
     AskLog(Decision),
-    /// Commit the prepared branch: `Committed`, `Missing` or `Lost`.
+    /// Commit the prepared branch. Responses: `Committed`, `Missing` or `Lost`.
     Commit(ParticipantId),
-    /// Roll the branch back, whether it is prepared or not: `Aborted`, `Missing` or `Lost`.
+    /// Roll back the branch, whether or not it is prepared. Responses: `Aborted`, `Missing` or `Lost`.
     Abort(ParticipantId),
-    /// The participant shows the transaction to every snapshot opened from now on.
+    /// Report that the transaction is now visible to every new snapshot at this participant.
     Applied(ParticipantId),
-    /// The second phase will not take place.
+    /// Withdraw the `Enter` request, because the second phase will not run.
     Withdraw,
-    /// Tell the client.
+    /// Send the result to the client.
     Answer(Result<Committed>),
-    /// Somebody else has finished the prepared branch, nobody knows how: to be reported to the operator.
+    /// Warn the operator that the prepared branch was resolved externally, with an unknown outcome.
     FinishedElsewhere(ParticipantId),
-    /// A prepared branch may be left here, or come up late: recovery should look.
+    /// Schedule a recovery scan, because a prepared branch may remain at this participant or appear there late.
     Sweep(ParticipantId),
-    /// Delete the record. Need not be durable.
+    /// Delete the decision record. The deletion need not be durable.
     Forget(Decision),
-    /// Nothing more will come: the transaction leaves the set of active ones.
+    /// Remove the transaction from the active set. This is the last effect.
     Done,
 }
 
 /// A committed transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Committed {
-    /// Participants that have yet to apply it. It is durable, and commits there as soon as they can be reached.
+    /// Participants that have not applied the commit yet. The decision is durable, and they commit as soon as they are
+    /// reachable.
     pub pending: Vec<ParticipantId>,
 }
 
@@ -171,15 +179,15 @@ enum Phase {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Branch {
-    /// Its commit is the decision.
+    /// The commit of this branch is the decision.
     Deciding,
-    /// Asked to end.
+    /// An end request is in flight.
     Ending,
-    /// Asked to prepare.
+    /// A prepare request is in flight.
     Preparing,
     Prepared,
     Committing(Attempt),
-    /// Asked to roll back; it may turn out to be prepared later if its vote never came.
+    /// A rollback request is in flight. If the branch has not voted, its prepare may still succeed later.
     Aborting {
         voted: bool,
     },
@@ -187,10 +195,11 @@ enum Branch {
 }
 
 impl Commit {
-    /// Begins. The transaction belongs to the set of active ones from before this call until [`Effect::Done`].
+    /// Starts the commit. The transaction must be in the active set from before this call until [`Effect::Done`].
     ///
     /// # Errors
-    /// Several participants wrote, and not all but one of them can prepare. Nothing was done; the caller rolls back.
+    /// Fails if several participants wrote and one that cannot prepare cannot be the last agent either. No effects are
+    /// produced, and the caller must roll back.
     pub fn begin(
         now: Time,
         id: TransactionId,
@@ -233,12 +242,12 @@ impl Commit {
         Ok((commit, out))
     }
 
-    /// The name under which a branch is prepared.
+    /// Returns the name under which a participant's branch is prepared.
     pub fn gid(&self, participant: ParticipantId) -> Gid {
         self.id.branch(participant, self.ledger())
     }
 
-    /// Takes an input.
+    /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         match input {
@@ -260,7 +269,7 @@ impl Commit {
             },
             Input::Cancel => {
                 if matches!(self.phase, Phase::Voting | Phase::Entering { logged: false }) {
-                    self.abort(now, Error::new(ErrorKind::QueryCanceled, "the commit was cancelled"), &mut out);
+                    self.abort(now, Error::new(ErrorKind::QueryCanceled, "commit was canceled"), &mut out);
                 }
             }
             Input::Tick => self.tick(now, &mut out),
@@ -268,7 +277,7 @@ impl Commit {
         out
     }
 
-    /// When time alone changes something: [`Input::Tick`] is due then, at the latest.
+    /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
         let answer = (!self.answered).then_some(self.deadline);
         let attempt = match &self.phase {
@@ -313,7 +322,7 @@ impl Commit {
         if self.branches.values().any(|b| matches!(b, Branch::Ending | Branch::Preparing)) {
             return;
         }
-        // What has ended has no further part in this.
+        // Branches that have ended take no further part in the commit.
         self.branches.retain(|_, branch| *branch != Branch::Finished);
         match self.plan {
             Plan::Nothing => self.finish(Ok(Committed::default()), out),
@@ -399,7 +408,7 @@ impl Commit {
     fn missing(&mut self, p: ParticipantId, out: &mut Vec<Effect>) {
         match (&self.phase, self.branches.get(&p)) {
             (Phase::Applying, Some(Branch::Committing(attempt))) => {
-                // If an earlier attempt was lost, it was that one which committed the branch.
+                // If an earlier attempt got no response, assume that it committed the branch.
                 if attempt.is_first() {
                     self.finished_elsewhere = true;
                     out.push(Effect::FinishedElsewhere(p));
@@ -470,7 +479,8 @@ impl Commit {
         self.finish_abort(out);
     }
 
-    /// The branch is rolled back, or (`missing`) was not found prepared, which a late prepare could still change.
+    /// Handles a branch that was rolled back, or not found prepared if `missing` is true. In the latter case, a delayed
+    /// prepare could still succeed.
     fn aborted(&mut self, p: ParticipantId, missing: bool, out: &mut Vec<Effect>) {
         if let (Phase::Aborting { .. }, Some(branch)) = (&self.phase, self.branches.get_mut(&p))
             && let Branch::Aborting { voted } = *branch
@@ -555,7 +565,7 @@ impl Commit {
         self.answer(Ok(Committed { pending }), out);
     }
 
-    /// Recovery finds what is left: without a record, it is aborted.
+    /// Leaves the remaining branches to recovery, which aborts them because there is no decision record.
     fn give_up_aborting(&mut self, out: &mut Vec<Effect>) {
         for (p, branch) in &mut self.branches {
             if *branch != Branch::Finished {

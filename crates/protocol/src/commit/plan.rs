@@ -1,59 +1,59 @@
-//! Who takes part in a commit, and which form of the protocol that asks for.
+//! Describes the participants of a commit and chooses the protocol variant.
 
 use atoll_model::ParticipantId;
 
-/// What the transaction did at a participant.
+/// The kind of access that a transaction performed at a participant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Work {
-    /// It read, and nothing that others write rests on locks that it holds there: the branch is let go at once.
+    /// Only reads, and no write elsewhere depends on locks held there. The branch is released immediately.
     Read,
-    /// It read, and the engine may still find at the end of the branch that the reads fit no serial order (`SERIALIZABLE` at
-    /// PostgreSQL): the end is the branch's vote.
+    /// Only reads, but the engine may detect a serialization failure when the branch ends, as PostgreSQL does under
+    /// `SERIALIZABLE`. Ending the branch is its vote.
     ValidatedRead,
-    /// It wrote, or holds locks on which writes elsewhere rest, such as a parent row's: these have to last until the
-    /// decision, over a crash too.
+    /// Writes, or locks that writes elsewhere depend on, such as the lock on a parent row. These must last until the
+    /// decision, even across a crash.
     Wrote,
 }
 
-/// Where a participant can record a decision in the same durable write as its own commit.
+/// The location where a participant can record a decision atomically with its own commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Records {
-    /// Nowhere.
+    /// The participant cannot record decisions.
     Nowhere,
-    /// In the coordinator's decision log, which it holds: the node's own embedded participant.
+    /// The coordinator's decision log, which the node's own embedded participant stores.
     Log,
-    /// In a table of its own (a *ledger*), from which any node can read it.
+    /// A table at the participant (a *ledger*) that any node can read.
     Ledger,
 }
 
 /// A participant of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Participant {
-    /// Which one.
+    /// The participant's ID.
     pub id: ParticipantId,
-    /// What the transaction did there.
+    /// The kind of access that the transaction performed there.
     pub work: Work,
-    /// Whether it can prepare a transaction now.
+    /// True if the participant can currently prepare a transaction.
     pub prepares: bool,
-    /// Whether its commit can carry a decision.
+    /// The location where its commit can record the decision, if any.
     pub records: Records,
 }
 
-/// Participants that wrote and can neither prepare nor be the one whose commit decides: such a transaction cannot commit atomically.
+/// The error for a transaction that cannot commit atomically. Lists the writing participants that cannot prepare.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("several participants wrote, and not all can prepare: {}", super::text::list(.0))]
+#[error("transaction wrote to several participants, but these cannot prepare: {}", super::text::list(.0))]
 pub struct CannotPrepare(pub Vec<ParticipantId>);
 
-/// The form of the protocol.
+/// The variant of the commit protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Plan {
-    /// Nobody wrote.
+    /// No participant wrote.
     Nothing,
-    /// One participant wrote, and its commit is the transaction's.
+    /// One participant wrote and commits in one phase.
     OnePhase(ParticipantId),
-    /// All writers prepare; the decision is a record of its own.
+    /// All writers prepare, and the decision is recorded in a separate write.
     Prepared,
-    /// All writers but this one prepare; its commit carries the decision.
+    /// All writers except this one prepare. Its commit records the decision.
     LastAgent(ParticipantId, Records),
 }
 
@@ -68,7 +68,7 @@ impl Plan {
         let unable: Vec<&Participant> = writers().filter(|p| !p.prepares).collect();
         match unable.as_slice() {
             [] => Ok(match writers().find(|p| p.records == Records::Log) {
-                // Saves its prepare and the record's own write.
+                // This saves the participant's prepare and a separate write for the decision.
                 Some(holder) => Plan::LastAgent(holder.id, Records::Log),
                 None if writers().next().is_none() => Plan::Nothing,
                 None => Plan::Prepared,
@@ -101,12 +101,20 @@ mod tests {
         assert_eq!(Plan::of(&[reader]), Ok(Plan::Nothing));
         assert_eq!(Plan::of(&[reader, bare(2)]), Ok(Plan::OnePhase(ParticipantId(2))), "one writer need not prepare");
         assert_eq!(Plan::of(&[stock(2), stock(3)]), Ok(Plan::Prepared));
-        assert_eq!(Plan::of(&[stock(2), ledger(3, true)]), Ok(Plan::Prepared), "a ledger only where it is needed");
+        assert_eq!(
+            Plan::of(&[stock(2), ledger(3, true)]),
+            Ok(Plan::Prepared),
+            "a ledger is used only if its participant cannot prepare"
+        );
         assert_eq!(Plan::of(&[stock(2), log(true)]), last(8, Records::Log));
         assert_eq!(Plan::of(&[stock(2), log(false)]), last(8, Records::Log));
         assert_eq!(Plan::of(&[stock(2), ledger(3, false)]), last(3, Records::Ledger));
         assert_eq!(Plan::of(&[log(true), ledger(3, false)]), last(3, Records::Ledger));
-        assert_eq!(Plan::of(&[stock(2), bare(3)]), refused(&[3]), "its commit could not be told from its abort");
+        assert_eq!(
+            Plan::of(&[stock(2), bare(3)]),
+            refused(&[3]),
+            "without a record, the outcome of its commit could not be determined"
+        );
         assert_eq!(Plan::of(&[stock(2), ledger(3, false), ledger(4, false)]), refused(&[3, 4]));
         assert_eq!(Plan::of(&[log(false), ledger(3, false)]), refused(&[8, 3]));
     }

@@ -1,4 +1,4 @@
-//! What the coordinator says to the client, and how its effects are written in logs and scripts.
+//! The coordinator's error messages, and the text form of its effects for logs and test scripts.
 
 use super::Effect;
 use atoll_model::{Error, ErrorKind, ParticipantId};
@@ -6,35 +6,41 @@ use std::fmt;
 use std::time::Duration;
 
 pub(super) fn lost(name: &str) -> Error {
-    Error::new(ErrorKind::SiteUnavailable, format!("{name} was lost before the decision; rolled back"))
+    Error::new(
+        ErrorKind::SiteUnavailable,
+        format!("lost connection to {name} before the commit decision; transaction rolled back"),
+    )
 }
 
 pub(super) fn no_votes(silent: impl Iterator<Item = String>, timeout: Duration) -> Error {
     let silent: Vec<String> = silent.collect();
-    let message = format!("no vote from {} within {timeout:?}; rolled back", silent.join(", "));
+    let message = format!("no vote from {} within {timeout:?}; transaction rolled back", silent.join(", "));
     Error::new(ErrorKind::SiteUnavailable, message)
 }
 
 pub(super) fn not_admitted(timeout: Duration) -> Error {
-    Error::new(ErrorKind::LockTimeout, format!("reads held the commit up for {timeout:?}; rolled back"))
+    Error::new(
+        ErrorKind::LockTimeout,
+        format!("commit timed out after waiting {timeout:?} for concurrent reads; transaction rolled back"),
+    )
 }
 
 pub(super) fn not_recorded() -> Error {
-    Error::new(ErrorKind::Io, "the decision to commit could not be recorded; rolled back")
+    Error::new(ErrorKind::Io, "could not record the commit decision; transaction rolled back")
 }
 
 pub(super) fn unknown() -> Error {
-    Error::new(ErrorKind::StatementCompletionUnknown, "nobody knows whether the transaction has committed")
-        .hint("Look at its effects before running it again.")
+    Error::new(ErrorKind::StatementCompletionUnknown, "could not determine whether the transaction committed")
+        .hint("Check whether the transaction took effect before retrying it.")
         .indeterminate()
 }
 
 pub(super) fn finished_elsewhere() -> Error {
     Error::new(
         ErrorKind::StatementCompletionUnknown,
-        "the transaction committed, but one of its branches was finished by somebody else",
+        "transaction committed, but one of its branches was resolved externally",
     )
-    .hint("Somebody has committed or rolled back a prepared transaction by hand. Compare the sites.")
+    .hint("A prepared transaction was committed or rolled back manually. Check that the sites are consistent.")
     .indeterminate()
 }
 

@@ -1,32 +1,38 @@
-//! The holder of duties that one node has at a time: an epoch from a replicated register, a lease on it, an orderly end.
+//! The state machine for holding an exclusive role: acquires an epoch from a replicated register, maintains a lease,
+//! and hands the role over gracefully.
 //!
-//! The register is one value in a replicated state machine, which every node applies in the same order. It changes by compare-and-set
-//! ([`Register::change`]): a proposal names the value that it replaces. So each epoch has one holder, and of a renewal and a
-//! take-over that were proposed at once, one takes effect.
+//! The register is one value in a replicated state machine, whose changes every node applies in the same order. It is
+//! updated by compare-and-set ([`Register::compare_and_set`]): each proposal includes the value that it replaces. Each
+//! epoch therefore has one holder, and only one of a concurrent renewal and takeover succeeds.
 //!
-//! # The lease
+//! # Leases
 //!
-//! A holder renews while it lives. Its lease counts from the moment at which it *first proposed* the renewal that was applied, by its own clock, and lasts
-//! [`Options::lease`]. Another may propose to take over only when, by its own clock, a longer time has passed since it *applied* the last renewal, which
-//! was later than that. Both clocks may be wrong by up to [`Options::skew`] in their rates; the difference between the two times covers
-//! twice that. So in true time the old lease is over when a take-over is proposed, and the new one begins later than that. (Gray, Cheriton,
-//! *Leases*, SOSP 1989. The clocks must go on while a process or its machine sleeps.)
+//! A running holder renews its lease periodically. The lease lasts [`Options::lease`] on the holder's clock, measured
+//! from the time when it *first proposed* the applied renewal. Another node may propose a takeover only after waiting
+//! longer than that on its own clock, measured from the later time when it *applied* the last renewal. Each clock's
+//! rate may be off by up to [`Options::skew`], and the extra wait covers both errors. In real time, the old lease has
+//! therefore expired before a takeover is proposed, and the new lease starts after that (Gray, Cheriton, *Leases*, SOSP
+//! 1989). Clocks must keep running while a process or machine is suspended.
 //!
-//! * A proposal may be applied at any time after, or twice: the second time its expected value is gone.
-//! * A renewal that is applied after its own lease is over gives none. Nor does being made the holder by another: when that was proposed, this node's clock was not read. It proposes a
-//!   renewal of its own first.
-//! * A holder whose lease has run out begins again in a new epoch, also if nobody has taken its place: what others were let to do in the old one may still be under
-//!   way, and is refused then. So it does when what it leads has broken off.
-//! * A restarted node is not the holder that its earlier run was: a holder is a *run*. That run is over, so its lease need not be
-//!   waited for by the run that took its place.
+//! * A proposal may be applied arbitrarily late, or twice. The second application fails, because the expected value has
+//!   changed.
+//! * A renewal that is applied after its lease period has ended grants no lease. Neither does a handover from another
+//!   node, because this node did not read its clock when that was proposed. The new holder must first propose its own
+//!   renewal.
+//! * A holder whose lease has expired restarts in a new epoch, even if no other node took over. This fences work that
+//!   it authorized in the old epoch and that may still be in flight. The same applies if the work that it leads is
+//!   interrupted.
+//! * A holder is an *incarnation*, so a restarted node is no longer the holder. The new incarnation need not wait for
+//!   the lease of the old one, which is known to have stopped.
 //!
-//! A lease is a promise about time, and a process may stop between looking at the clock and acting. So everything that is done in a holder's
-//! name also carries its epoch, and a [`super::Fence`] refuses epochs older than the newest that it has seen: a paused old holder that wakes
-//! up can change nothing at any place that the new epoch has reached. At a place that has not seen the new epoch it still can. So
-//! after [`Effect::Begin`] a holder first has its epoch admitted, and that stored, at every place that it will read or change; what it
-//! reads there afterwards is what no earlier holder can change any more.
+//! A lease alone is not sufficient, because a process may pause between reading the clock and acting. Every action of a
+//! holder therefore carries its epoch, and a [`super::Fence`] rejects epochs older than the newest that it has seen. A
+//! former holder that resumes cannot change a resource that has seen the new epoch, but can still change any other.
+//! After [`Effect::Begin`], a holder must therefore get its epoch durably admitted at every resource that it will read
+//! or change. After that, no former holder can change what it reads there.
 //!
-//! Invariant: in true time no two leases overlap, as long as clock rates are within the bound; and epochs have one holder each, always.
+//! Invariants: leases never overlap in real time, provided that clock rates are within the bound. Each epoch has one
+//! holder, regardless of clocks.
 
 use super::nomination::Nomination;
 use crate::gid::Incarnation;
@@ -36,31 +42,32 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The replicated value.
+/// The replicated value that identifies the current holder.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Register {
-    /// Counts holders, from 1.
+    /// The epoch number, starting at 1.
     pub epoch: u64,
-    /// The run of a node that has it.
+    /// The node incarnation that holds the role.
     pub holder: Incarnation,
-    /// Counts the renewals in this epoch.
+    /// The number of renewals in this epoch.
     pub renewal: u64,
-    /// Who proposed it. A node can be made the holder by another while it proposes itself; the two must differ, as only for its own
-    /// does it know that it was proposed before others applied it.
+    /// The incarnation that proposed this value. A node may receive a handover while it is proposing itself, and must
+    /// distinguish the two values. Only its own proposal has a known start time that precedes its application on other
+    /// nodes.
     pub proposed_by: Incarnation,
 }
 
-/// A change of the register that is asked for.
+/// A proposed compare-and-set of the register.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Proposal {
-    /// What it is to replace.
+    /// The value that the register must currently have.
     pub expected: Option<Register>,
-    /// By what.
+    /// The new value.
     pub value: Register,
 }
 
 impl Register {
-    /// What a proposal does to a register, wherever it is applied: whether it changed it.
+    /// Applies a proposal to a register. Returns true if the register had the expected value and was changed.
     pub fn change(register: &mut Option<Register>, proposal: &Proposal) -> bool {
         let takes_effect = *register == proposal.expected;
         if takes_effect {
@@ -69,13 +76,14 @@ impl Register {
         takes_effect
     }
 
-    /// Whether this holder has taken over when the lease of the last one was over: nobody has passed the duties to it, nor was that an earlier run of its node.
+    /// Returns true if this holder took over after the lease of `last` expired, rather than by a handover or by a
+    /// restart of the same node.
     fn has_waited_for(&self, last: Option<Register>) -> bool {
         let follows = match last {
             None => self.epoch == 1,
             Some(last) => self.epoch == last.epoch + 1 && self.holder.node != last.holder.node,
         };
-        // A later renewal does not tell who has begun the epoch.
+        // After a renewal, `proposed_by` no longer shows which node started the epoch.
         follows && self.renewal == 0 && self.proposed_by == self.holder
     }
 
@@ -84,21 +92,22 @@ impl Register {
     }
 }
 
-/// How long.
+/// Timing parameters of the lease protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// How long a lease lasts. It is renewed when a third of it is over.
+    /// Lease duration. The lease is renewed after one third of it.
     pub lease: Duration,
-    /// How far the rates of clocks may be from true.
+    /// Maximum error of clock rates.
     pub skew: Skew,
-    /// After how long a proposal is repeated that was not applied.
+    /// Interval at which an unapplied proposal is resent.
     pub retry: Duration,
-    /// How long a successor may take to catch up.
+    /// Maximum time for a successor to catch up.
     pub handover: Duration,
 }
 
 impl Default for Options {
-    /// A lease of 3 s, clocks within 1 %, which is more than a hundred times what quartz does.
+    /// Uses a lease of 3 s and allows a clock rate error of 1%, which is more than 100 times the error of a quartz
+    /// clock.
     fn default() -> Self {
         Options {
             lease: Duration::from_secs(3),
@@ -109,35 +118,36 @@ impl Default for Options {
     }
 }
 
-/// How far the rates of clocks may be from true, in millionths.
+/// Maximum error of clock rates, in parts per million.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Skew(u32);
 
-/// Clocks by which no lease can be told to be over.
+/// The error for a clock skew that is too large for leases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("clocks that are wrong by {0} millionths are not good enough for leases: at most {max}", max = Skew::MOST)]
+#[error("clock skew of {0} ppm is too large for leases (maximum is {max} ppm)", max = Skew::MAX_PPM)]
 pub struct BadSkew(pub u32);
 
 impl Skew {
-    /// The most that is taken: others wait for three times the lease then.
+    /// The largest accepted skew. At this value, other nodes wait for three times the lease duration.
     pub const MOST: u32 = 500_000;
 
-    /// So many millionths.
+    /// Creates a skew from parts per million.
     ///
     /// # Errors
-    /// They are more than [`Skew::MOST`].
+    /// Fails if the value exceeds [`Skew::MAX_PPM`].
     pub fn new(millionths: u32) -> Result<Skew, BadSkew> {
         if millionths <= Self::MOST { Ok(Skew(millionths)) } else { Err(BadSkew(millionths)) }
     }
 
-    /// That number.
+    /// Returns the skew in parts per million.
     pub fn millionths(self) -> u32 {
         self.0
     }
 }
 
 impl Options {
-    /// How long others wait: (1 + skew) / (1 − skew) times the lease, and 2 ms because times are cut off to milliseconds.
+    /// Returns how long other nodes wait before a takeover: (1 + skew) / (1 − skew) times the lease, plus 2 ms because
+    /// times are truncated to milliseconds.
     pub fn wait(&self) -> Duration {
         let skew = u64::from(self.skew.0);
         let lease = self.lease.as_millis() as u64;
@@ -145,87 +155,90 @@ impl Options {
     }
 }
 
-/// What the machine hears.
+/// An event for the state machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Input {
     /// Time has passed.
     Tick,
-    /// The register was changed to this value, here as everywhere.
+    /// This node applied a change of the register to the given value.
     Applied(Register),
-    /// The same, of a change that this node has had for so long: whoever proposed it did so before.
+    /// Like `Applied`, for a change that reached this node the given duration ago. It was proposed before that time.
     AppliedLate(Register, Duration),
-    /// The answer to [`Effect::Nominate`].
+    /// The response to [`Effect::Nominate`].
     Nominated {
-        /// The question that is answered. Answers to earlier ones come too late.
+        /// The ID of the request. Responses to earlier requests are ignored.
         question: u64,
-        /// Who.
+        /// The nominated node, if any.
         nominee: Option<NodeId>,
-        /// If this node is to stand: after which time.
+        /// The delay after which this node should propose itself, if it should.
         stands_after: Option<Duration>,
     },
-    /// Another is to take over, in order. Without effect if this node is not the holder.
+    /// Starts a graceful handover to the given successor. Ignored if this node is not the holder.
     HandOver(Incarnation),
-    /// The successor has everything that it needs.
+    /// The successor has caught up.
     CaughtUp(Incarnation),
-    /// What is done in this node's name has broken off in this epoch, so it is to begin again in another one. Without effect if this node does not hold it.
+    /// The holder's work in the given epoch was interrupted and must restart in a new epoch. Ignored if this node does
+    /// not hold that epoch.
     BrokenOff(u64),
 }
 
 impl Input {
-    /// What a nomination, asked for by this question, says to this node.
+    /// Builds the input for node `me` from the nomination that was made for a request.
     pub fn nominated(question: u64, nomination: &Nomination, me: NodeId) -> Input {
         Input::Nominated { question, nominee: nomination.nominee(), stands_after: nomination.stands_after(me) }
     }
 }
 
-/// What it wants done.
+/// An action that the driver must execute.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Have the register changed, if it is as expected. There is no answer but [`Input::Applied`]; losing it does no harm.
+    /// Propose a compare-and-set of the register. The only response is [`Input::Applied`]. Losing the proposal is
+    /// harmless.
     Propose(Proposal),
-    /// This node is the holder, as long as [`Holder::holds`] says so. Before all else [`super::Fence::admit`] takes the epoch at every place that
-    /// will be read or changed.
+    /// Start acting as the holder, for as long as [`Holder::held_epoch`] returns the epoch. First call
+    /// [`super::Fence::admit`] at every resource that will be read or changed.
     Begin {
-        /// What everything done in its name carries.
+        /// The epoch that all actions of the holder must carry.
         epoch: u64,
     },
-    /// It is not any more: begin nothing, and give up what is under way.
+    /// Stop acting as the holder: start no new work and cancel the work in progress.
     Stop {
-        /// The epoch that is over for this node, or interrupted.
+        /// The epoch that has ended or was interrupted on this node.
         epoch: u64,
     },
-    /// There is no holder: say who should be.
+    /// Nominate a node, because there is no holder.
     Nominate {
-        /// Counts the questions of this machine.
+        /// The sequence number of this request.
         question: u64,
-        /// Who was nominated for this vacancy before and did not take it.
+        /// Nodes that were already nominated for this vacancy and did not take over.
         without: BTreeSet<NodeId>,
     },
-    /// Have the successor brought up to date: [`Input::CaughtUp`].
+    /// Bring the successor up to date. Response: [`Input::CaughtUp`].
     CatchUp(Incarnation),
-    /// The successor did not catch up in time; this node goes on.
+    /// Report that the successor did not catch up in time. This node remains the holder.
     HandOverFailed(Incarnation),
 }
 
-/// One node's part in it.
+/// One node's state machine for acquiring and holding the role.
 #[derive(Debug)]
 pub struct Holder {
     options: Options,
     me: Incarnation,
     register: Option<Register>,
-    /// When that had reached this node at the latest.
+    /// The latest time at which the current register value can have reached this node.
     applied: Time,
-    /// Until when this node is the holder.
+    /// The expiry of this node's lease.
     lease: Option<Time>,
-    /// Until when those may act whom holders of earlier epochs have let.
+    /// The time until which nodes authorized by earlier holders may still act.
     grace: Time,
-    /// The epoch in which its lease has run out, or what it led has broken off. It does not begin again in that one: what others were let to do in it may still be under way.
+    /// The epoch in which this node's lease expired or its work was interrupted. The node never resumes that epoch,
+    /// because work authorized in it may still be in flight.
     lapsed: Option<u64>,
     renew: Time,
     pending: Option<Pending>,
     succession: Succession,
     vacancy: Vacancy,
-    /// How often a nomination was asked for.
+    /// The number of nomination requests so far.
     questions: u64,
 }
 
@@ -236,7 +249,7 @@ struct Pending {
     again: Time,
 }
 
-/// How far an orderly hand-over is.
+/// The state of a graceful handover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Succession {
     None,
@@ -244,13 +257,13 @@ enum Succession {
         successor: Incarnation,
         by: Time,
     },
-    /// This node has stopped, and does not begin again in this epoch.
+    /// This node has stopped acting as the holder and will not resume in this epoch.
     Passing {
         successor: Incarnation,
     },
 }
 
-/// What was done about there being no holder.
+/// The progress of filling a vacant role.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Vacancy {
     nominate: Option<Time>,
@@ -260,7 +273,7 @@ struct Vacancy {
 }
 
 impl Holder {
-    /// Begins, with the register as this node has applied it so far.
+    /// Creates the state machine from the last register value that this node applied.
     pub fn begin(now: Time, options: Options, me: Incarnation, register: Option<Register>) -> Holder {
         Holder {
             options,
@@ -278,7 +291,7 @@ impl Holder {
         }
     }
 
-    /// Takes an input.
+    /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         self.expire(now, &mut out);
@@ -307,29 +320,31 @@ impl Holder {
         out
     }
 
-    /// The epoch in which this node is the holder now. To be asked before each thing that is done.
+    /// Returns the epoch if this node currently holds a valid lease. Call this before each action as the holder.
     pub fn holds(&self, now: Time) -> Option<u64> {
         let register = self.register.filter(|register| register.holder == self.me)?;
         self.lease.filter(|until| now < *until).map(|_| register.epoch)
     }
 
-    /// Until when, if nothing is renewed.
+    /// Returns the time at which the lease expires unless it is renewed.
     pub fn lease(&self) -> Option<Time> {
         self.lease
     }
 
-    /// Until when nodes may still act in earlier epochs than the register's, as their holders have let them for a part of their own leases. That is over when a lease had run
-    /// out before another node took over; not so if a holder has passed its duties on, has begun again, or was an earlier run of the same node.
+    /// Returns the time until which nodes may still act in earlier epochs, under sub-leases granted by earlier holders.
+    ///
+    /// There is no grace period if the previous lease expired before another node took over. There is one after a
+    /// handover, a restart in a new epoch, or a restart of the holder's node.
     pub fn grace(&self) -> Time {
         self.grace
     }
 
-    /// The register as this node has applied it.
+    /// Returns the last register value that this node applied.
     pub fn register(&self) -> Option<&Register> {
         self.register.as_ref()
     }
 
-    /// When [`Input::Tick`] is due, at the latest.
+    /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
         let handover = match self.succession {
             Succession::CatchingUp { by, .. } => Some(by),
@@ -347,13 +362,14 @@ impl Holder {
         self.register.is_some_and(|register| register.holder == self.me)
     }
 
-    /// From when on another may propose itself, if this node does not hold and nothing is renewed.
+    /// Returns the earliest time at which this node may propose a takeover, if it is not the holder and no renewal
+    /// arrives.
     pub fn vacant_at(&self) -> Time {
         match &self.register {
             Some(Register { holder, .. }) if holder.node != self.me.node || holder.run >= self.me.run => {
                 self.applied + self.options.wait()
             }
-            // There never was a holder; or it was an earlier run of this node.
+            // There has been no holder, or the holder was an earlier incarnation of this node.
             _ => self.applied,
         }
     }
@@ -391,7 +407,7 @@ impl Holder {
     }
 
     fn nominated(&mut self, now: Time, question: u64, nominee: Option<NodeId>, stands_after: Option<Duration>) {
-        // If it came late, the question is settled, or was asked anew.
+        // Ignore a late response: the vacancy was filled or a newer request was sent.
         if self.vacancy.nominate.is_none() || question != self.questions {
             return;
         }
@@ -429,7 +445,7 @@ impl Holder {
         }
     }
 
-    /// Before anything else is looked at: a lease that is over is over.
+    /// Stops acting as the holder if the lease has expired. Runs before any input is processed.
     fn expire(&mut self, now: Time, out: &mut Vec<Effect>) {
         if self.lease.is_some_and(|until| until <= now) {
             self.lapse(out);
@@ -471,7 +487,7 @@ impl Holder {
             let epoch = self.register.map_or(1, |register| register.epoch + 1);
             self.propose(now, Register { epoch, holder: self.me, renewal: 0, proposed_by: self.me }, out);
         } else if self.vacancy.stand.is_none() && self.vacancy.nominate.is_none_or(|nominate| nominate <= now) {
-            // Whoever was nominated has had its time.
+            // The previous nominee did not take over in time.
             let nominee = self.vacancy.nominee.take();
             self.vacancy.passed.extend(nominee.filter(|nominee| *nominee != self.me.node));
             self.vacancy.nominate = Some(now + self.options.lease);
@@ -485,7 +501,7 @@ impl Holder {
 mod tests {
     use super::*;
 
-    /// The earliest end of a wait in true time, by a clock that is too fast, is after the last end of a lease, by one that is too slow.
+    /// A wait measured on the fastest allowed clock ends after a lease measured on the slowest allowed clock.
     #[test]
     fn others_wait_for_longer_than_a_lease_by_whichever_clocks_that_are_taken() {
         for millionths in [0, 100, 10_000, 200_000, Skew::MOST] {

@@ -1,15 +1,17 @@
-//! Who does what only one may do: the cluster's duties (recovery of in-doubt transactions, rebalancing, scheduled work), or leading a replica group.
+//! Election of a single node for a role: cluster coordinator (recovery of in-doubt transactions, rebalancing, scheduled
+//! jobs) or leader of a replica group.
 //!
-//! * [`nomination`]: a policy says who *should*, and how each candidate scored. It may be wrong, and nodes may disagree: nothing
-//!   unsafe follows.
-//! * [`holder`]: a replicated register says who *does*. It gives each holder an epoch, one after the other, and a lease; a
-//!   [`Fence`] at everything that a holder changes refuses epochs older than the newest it has seen. An epoch that a fence has not seen
-//!   shuts nobody out there, so a holder that begins goes first to every place that it will read or change, and has its epoch admitted.
+//! * [`nomination`]: a policy scores the candidates and proposes a node. Safety does not depend on it, so it may be
+//!   wrong and nodes may disagree.
+//! * [`holder`]: a replicated register determines which node holds the role. Each holder gets the next epoch and a
+//!   lease. Every resource that a holder changes has a [`Fence`], which rejects epochs older than the newest that it
+//!   has seen. A fence excludes old holders only after it has seen the new epoch, so a new holder first gets its epoch
+//!   admitted at every resource that it will read or change.
 //!
-//! A driver answers [`holder::Effect::Nominate`] with a [`nomination::Nomination`] of the nodes as [`crate::membership`] knows them, and sends each applied
-//! change of the register to the machine. When a policy would have another than the sitting holder, or its node is to leave, it
-//! tells the holder to hand over. It asks [`holder::Holder::holds`] before each thing that it does as the holder, and
-//! sends the epoch along.
+//! A driver responds to [`holder::Effect::Nominate`] with a [`nomination::Nomination`] based on the node states from
+//! [`crate::membership`], and passes each applied register change to the state machine. It requests a handover when the
+//! policy prefers another node or the holder's node is about to leave. Before each action as the holder, it checks
+//! [`holder::Holder::held_epoch`], and it sends the epoch with the action.
 
 pub mod holder;
 pub mod nomination;
@@ -17,34 +19,34 @@ mod text;
 
 use serde::{Deserialize, Serialize};
 
-/// What keeps the works of earlier holders out, at each place where a holder changes something: stored with what it guards.
+/// Rejects requests from former holders. Each resource that a holder changes stores a fence together with its data.
 ///
-/// Invariant: the epochs that it admits never fall. It is stored before what it admitted is done, and before its place is read in the name of
-/// that epoch.
+/// Invariant: admitted epochs never decrease. The fence is persisted before the admitted action is executed, and before
+/// the resource is read under that epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Fence {
     newest: u64,
 }
 
-/// Who holds an older epoch may change nothing here.
+/// The error for a request with an outdated epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("epoch {asked} is over: epoch {newest} has begun, and its holder is another")]
+#[error("epoch {requested} has been superseded by epoch {newest}")]
 pub struct Fenced {
-    /// The epoch in whose name something was asked.
-    pub asked: u64,
-    /// The newest one known.
+    /// The epoch of the rejected request.
+    pub requested: u64,
+    /// The newest epoch that the fence has admitted.
     pub newest: u64,
 }
 
 impl Fence {
-    /// Admits what is done in the name of this epoch, and nothing older from then on. A holder asks for this when it begins, wherever it will
-    /// read or change something, and then with each change.
+    /// Admits a request with `epoch` and rejects all older epochs from then on. A new holder calls this for every
+    /// resource that it will read or change, and again with each change.
     ///
     /// # Errors
-    /// A newer epoch is known: nothing may be changed.
+    /// Fails if a newer epoch has been admitted. The caller must then change nothing.
     pub fn admit(&mut self, epoch: u64) -> Result<(), Fenced> {
         if epoch < self.newest {
-            return Err(Fenced { asked: epoch, newest: self.newest });
+            return Err(Fenced { requested: epoch, newest: self.newest });
         }
         self.newest = epoch;
         Ok(())

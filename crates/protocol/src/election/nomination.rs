@@ -1,17 +1,18 @@
-//! Who should be the holder: three policies, as functions of facts.
+//! Three nomination policies, as pure functions of the candidates' state.
 //!
-//! | policy | nominates, of those that may be | the sitting holder |
+//! | policy | nominates the eligible node with | the current holder |
 //! |---|---|---|
-//! | `raft` | whose time-out, drawn at random, is the shortest (Ongaro, Ousterhout, *In Search of an Understandable Consensus Algorithm*, 2014, section 5.2) | stays |
-//! | `bully` | the highest id (Garcia-Molina, *Elections in a Distributed Computing System*, 1982) | yields to a higher id |
-//! | `seer` | the lowest predicted mean commit delay (after *SEER: Performance-Aware Leader Election in Single-Leader Consensus*, arXiv 2104.01355) | stays unless another is better by a margin |
+//! | `raft` | the shortest random timeout (Ongaro, Ousterhout, *In Search of an Understandable Consensus Algorithm*, 2014, section 5.2) | stays |
+//! | `bully` | the highest ID (Garcia-Molina, *Elections in a Distributed Computing System*, 1982) | yields to a higher ID |
+//! | `seer` | the lowest predicted mean commit delay (based on *SEER: Performance-Aware Leader Election in Single-Leader Consensus*, arXiv 2104.01355) | stays unless another node is better by a margin |
 //!
-//! The predicted delay, with q for the quorum: the (q−1)-th fastest of the others has received, applied and answered, or the candidate itself has
-//! applied, whichever is later; applying takes a node longer the busier it is, as in a queue: apply / (1 − load). Added to it is what its
-//! crashes cost: they came at the rate crashes / (uptime + 1 h), each stops commits for [`OUTAGE`], so that a commit at a random moment
-//! waits rate · outage² / 2 on average. All is worked out from means, so it ranks candidates and does not forecast.
+//! For a quorum of q, the predicted delay is the later of two times: when the (q−1)-th fastest other node has received,
+//! applied and acknowledged an entry, and when the candidate has applied it. The apply time grows with load as in a
+//! queue: apply / (1 − load). The expected cost of crashes is added. The crash rate is crashes / (uptime + 1 h) and
+//! each crash blocks commits for [`OUTAGE`], so a commit at a random time waits rate · outage² / 2 on average. The
+//! model uses means only, so it ranks candidates but does not forecast latency.
 //!
-//! Invariant: whoever is nominated is alive and has, of all that are alive, the latest position in the log; and nobody is nominated unless a
+//! Invariant: the nominee is alive and has the latest log position among the live nodes. No node is nominated unless a
 //! quorum is alive.
 
 use crate::membership::{State, View};
@@ -21,151 +22,152 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Which of the three.
+/// A nomination policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Policy {
-    /// Any, at random.
+    /// Nominates a random eligible node.
     #[default]
     Raft,
-    /// The highest id.
+    /// Nominates the node with the highest ID.
     Bully,
-    /// The fastest.
+    /// Nominates the node with the lowest predicted commit delay.
     Seer,
 }
 
-/// For how long a crash of the holder is taken to stop commits.
+/// The assumed time for which a crash of the holder blocks commits.
 pub const OUTAGE: Duration = Duration::from_secs(3);
 
-/// Thousandths of its capacity that a node is taken to use at most: a queue at its limit would be endless.
+/// Cap on a node's load, in thousandths of its capacity. At full load, the queueing delay would be infinite.
 const BUSIEST: u16 = 950;
 
-/// How far a replica is in the log: positions are compared by epoch, then by index.
+/// A replica's position in the log. Positions are ordered by epoch, then by index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Position {
-    /// Of its last entry.
+    /// The epoch of the last entry.
     pub epoch: u64,
-    /// Of its last entry.
+    /// The index of the last entry.
     pub index: u64,
 }
 
-/// What is known of a candidate.
+/// The state and measurements of a candidate node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Candidate {
     /// The node.
     pub node: NodeId,
-    /// As the failure detector says.
+    /// The node's state according to the failure detector.
     pub state: State,
-    /// Its position in the log.
+    /// The node's position in the log.
     pub position: Position,
-    /// For how long it has been up.
+    /// The time since the node started.
     pub uptime: Duration,
-    /// How many of its runs ended without leaving.
+    /// The number of the node's incarnations that ended without a clean shutdown.
     pub crashes: u32,
-    /// Its round trips to others.
+    /// The node's round-trip times to other nodes.
     pub round_trips: BTreeMap<NodeId, Duration>,
-    /// What it takes to apply one change durably, when idle.
+    /// The time to apply one change durably when the node is idle.
     pub apply: Duration,
-    /// The part of its capacity in use, in thousandths.
+    /// The node's load, in thousandths of its capacity.
     pub load: u16,
 }
 
 impl Candidate {
-    /// As the failure detector knows the node. Its position is that of the log that is to be led.
+    /// Builds a candidate from the failure detector's view of a node and the node's position in the log that needs a
+    /// leader.
     pub fn of(view: View, position: Position) -> Candidate {
         let View { node, state, uptime, told, crashes, round_trips, .. } = view;
         Candidate { node, state, position, uptime, crashes, round_trips, apply: told.apply, load: told.load }
     }
 }
 
-/// A nomination to be made.
+/// The inputs of a nomination.
 #[derive(Clone, Debug)]
 pub struct Question<'a> {
-    /// By which policy.
+    /// The policy to apply.
     pub policy: Policy,
-    /// Of whom.
+    /// The nodes to choose from.
     pub candidates: &'a [Candidate],
-    /// The holder, if it is not being replaced because it is lost.
+    /// The current holder, unless it is being replaced because it failed.
     pub sitting: Option<NodeId>,
-    /// Those that were nominated for this vacancy and did not take it.
+    /// Nodes that were already nominated for this vacancy and did not take over.
     pub without: &'a BTreeSet<NodeId>,
-    /// How many must have an entry for it to be committed.
+    /// The number of nodes that must store an entry to commit it.
     pub quorum: usize,
-    /// For `raft`: any number, another each time and on each node.
+    /// For `raft`: a random seed that differs for each call and each node.
     pub random: u64,
-    /// For `raft`: the range of time-outs.
+    /// For `raft`: the range of timeouts.
     pub timeouts: (Duration, Duration),
-    /// For `seer`: by how many hundredths another must be better than the sitting holder.
+    /// For `seer`: the percentage by which another node must be better than the current holder.
     pub margin: u32,
 }
 
-/// Who is nominated, and how all scored.
+/// The result of a nomination, with the scores of all candidates.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Nomination {
-    /// By which policy.
+    /// The policy that was applied.
     pub policy: Policy,
-    /// Who, or why nobody.
+    /// The nominee, or the reason why there is none.
     pub outcome: Outcome,
-    /// Every candidate.
+    /// The score of each candidate.
     pub candidates: Vec<Scored>,
 }
 
-/// The end of it.
+/// The outcome of a nomination.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// The best of those that may be.
+    /// This node is the best eligible candidate.
     Nominated(NodeId),
-    /// The sitting holder is good enough.
+    /// The current holder keeps the role.
     Stays(NodeId),
-    /// No quorum is alive.
+    /// Fewer nodes than a quorum are alive.
     TooFew {
-        /// How many are.
+        /// The number of live nodes.
         alive: usize,
-        /// How many must be.
+        /// The number of live nodes required.
         quorum: usize,
     },
-    /// Nobody is left who may be.
+    /// No eligible candidate is left.
     Nobody,
 }
 
-/// How a candidate did.
+/// A candidate and its score.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Scored {
     /// The node.
     pub node: NodeId,
-    /// Its score, or why it has none.
+    /// The score, or the reason why the node is not eligible.
     pub score: Score,
 }
 
-/// What a policy says of a candidate.
+/// A policy's rating of a candidate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Score {
-    /// `raft`: its time-out; the shortest wins.
+    /// For `raft`: the timeout. The shortest wins.
     Timeout(Duration),
-    /// `bully`: its id; the highest wins.
+    /// For `bully`: the node ID. The highest wins.
     Id(NodeId),
-    /// `seer`: the lowest sum wins.
+    /// For `seer`: the predicted delays. The lowest sum wins.
     Delay {
-        /// Until a quorum has an entry.
+        /// The time until a quorum has stored an entry.
         commit: Duration,
-        /// What its crashes add.
+        /// The mean delay added by the node's crashes.
         crashes: Duration,
     },
-    /// It is suspected, down, or has left.
+    /// The node is suspected, is down or has left.
     NotAlive(State),
-    /// Others alive have entries that it has not.
+    /// Other live nodes have entries that this node lacks.
     OutOfDate {
-        /// The latest position.
+        /// The latest position among the live nodes.
         latest: Position,
     },
-    /// It was nominated and did not take it.
+    /// The node was already nominated and did not take over.
     PassedOver,
 }
 
 impl Nomination {
-    /// Makes it.
+    /// Scores the candidates and chooses a nominee.
     pub fn of(question: &Question<'_>) -> Nomination {
         let candidates: Vec<Scored> = question
             .candidates
@@ -181,7 +183,7 @@ impl Nomination {
         Nomination { policy: question.policy, outcome, candidates }
     }
 
-    /// Who is to be the holder.
+    /// Returns the node that should be the holder, if any.
     pub fn nominee(&self) -> Option<NodeId> {
         match self.outcome {
             Outcome::Nominated(node) | Outcome::Stays(node) => Some(node),
@@ -189,8 +191,8 @@ impl Nomination {
         }
     }
 
-    /// After which time this node is to stand, if at all. By `raft` every node that may be stands at the end of its own time-out, each
-    /// having drawn for itself.
+    /// Returns the delay after which node `me` should propose itself, or `None` if it should not. With `raft`, every
+    /// eligible node does so after its own random timeout.
     pub fn stands_after(&self, me: NodeId) -> Option<Duration> {
         match (self.policy, self.outcome) {
             (_, Outcome::TooFew { .. } | Outcome::Nobody) => None,
@@ -208,7 +210,7 @@ impl Nomination {
 }
 
 impl Score {
-    /// The lowest of these wins; those without may not be.
+    /// Returns the sort key, of which the lowest wins, or `None` for an ineligible candidate.
     fn rank(&self) -> Option<i128> {
         match self {
             Score::Timeout(timeout) => Some(timeout.as_micros() as i128),
@@ -267,13 +269,14 @@ impl Question<'_> {
         let mut answers: Vec<Duration> =
             others.map(|other| self.round_trip(candidate, other).saturating_add(busy_apply(other))).collect();
         answers.sort_unstable();
-        // The candidate itself is one of the quorum.
+        // The candidate itself counts toward the quorum.
         let needed = self.quorum.saturating_sub(1);
         let answered = needed.checked_sub(1).and_then(|last| answers.get(last)).copied().unwrap_or_default();
         answered.max(busy_apply(candidate))
     }
 
-    /// As either of them measured it. Who was measured by nobody is taken for the farthest of all.
+    /// Returns the round-trip time measured by either node. If neither has a measurement, assumes the largest one of
+    /// any candidate.
     fn round_trip(&self, a: &Candidate, b: &Candidate) -> Duration {
         let measured = a.round_trips.get(&b.node).or_else(|| b.round_trips.get(&a.node));
         let all = || self.candidates.iter().flat_map(|candidate| candidate.round_trips.values());
@@ -281,7 +284,8 @@ impl Question<'_> {
     }
 }
 
-/// What a node tells of itself has no bound, and must not end an election at those that hear it.
+/// Returns the apply time adjusted for load. The inputs are self-reported and unbounded, so the arithmetic must not
+/// panic.
 fn busy_apply(candidate: &Candidate) -> Duration {
     candidate.apply.saturating_mul(1000) / u32::from(1000 - candidate.load.min(BUSIEST))
 }
@@ -292,7 +296,7 @@ fn crash_delay(candidate: &Candidate) -> Duration {
     Duration::from_micros((f64::from(candidate.crashes) / seconds * waits * 1e6) as u64)
 }
 
-/// The finalizer of SplitMix64: every bit of the result depends on every bit of the number.
+/// Mixes bits with the SplitMix64 finalizer, so that every output bit depends on every input bit.
 fn mix(number: u64) -> u64 {
     let z = number.wrapping_add(0x9E37_79B9_7F4A_7C15);
     let z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -300,9 +304,9 @@ fn mix(number: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Not a policy.
+/// The error for an unrecognized policy name.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("no election policy is called \"{0}\": there are raft, bully and seer")]
+#[error("invalid election policy \"{0}\" (expected raft, bully or seer)")]
 pub struct UnknownPolicy(String);
 
 impl FromStr for Policy {

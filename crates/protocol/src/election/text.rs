@@ -1,4 +1,4 @@
-//! Nominations and effects as people read them.
+//! Human-readable text for nominations and effects.
 
 use super::holder::{Effect, Proposal, Register};
 use super::nomination::{Nomination, Outcome, Policy, Position, Score};
@@ -45,7 +45,7 @@ impl fmt::Display for Outcome {
 }
 
 impl fmt::Display for Nomination {
-    /// The outcome, then a line for each candidate.
+    /// Writes the outcome, followed by one line per candidate.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.policy, self.outcome)?;
         self.candidates.iter().try_for_each(|candidate| write!(f, "\n{}: {}", candidate.node, candidate.score))
@@ -53,7 +53,8 @@ impl fmt::Display for Nomination {
 }
 
 impl fmt::Display for Register {
-    /// `epoch 2.5 of 1-3 by 2-1`: epoch and renewal, node and run, and who proposed it, if another.
+    /// Writes `epoch 2.5 of 1-3 by 2-1`: the epoch and renewal, the holder's node and incarnation, and the proposer if
+    /// it is not the holder.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Register { epoch, holder, renewal, proposed_by } = self;
         write!(f, "epoch {epoch}.{renewal} of {}-{}", holder.node, holder.run)?;

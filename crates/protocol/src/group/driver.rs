@@ -1,75 +1,87 @@
-//! The driver of a group's log, for one epoch.
+//! The driver of a replica group's log for one epoch.
 //!
-//! Whoever runs it asks for each member what to do [next](Driver::next), does that, and [tells the answer](Driver::answered): one request at a time is under
-//! way at a member. The batches themselves are not here: it keeps those that it has proposed until they are committed, as no member may have them.
+//! For each member, the caller gets the [next request](Driver::next_request), executes it and [reports the
+//! response](Driver::handle_response). Each member has at most one request in flight. The driver does not hold batch
+//! contents. The caller must retain proposed batches until they are committed, because no member may have them yet.
 //!
-//! Invariants: a batch is committed by count only if it is of this epoch; only voters count; no member is asked to trim what it, or a member that is waited
-//! for, still needs; what has failed is followed by a seal; a voter is built anew only if the next driver can begin without it, or nothing else lets this one commit.
+//! Invariants:
+//! - Only batches of the current epoch are committed by counting acknowledgements, and only voters count.
+//! - No member is asked to trim batches that it, or a member that is still waited for, needs.
+//! - A failed request is always followed by a seal.
+//! - A voter is rebuilt only if the next driver can start without it, or if this driver cannot commit otherwise.
 
 use super::{Epoch, History, Index, MemberLog, Rule, Standing};
 use atoll_model::SiteId;
 use std::collections::BTreeMap;
 
-/// What a member is to do. Each but `Seal` is refused unless the member has promised exactly the driver's epoch: [`Answer::Fenced`] if it is a later one,
-/// [`Answer::Failed`] if an earlier one, as after a loss of its data.
+/// A request to a member. The member rejects every request except `Seal` unless it has promised exactly the driver's
+/// epoch. The response is then [`MemberResponse::Fenced`] if it promised a later epoch, and [`MemberResponse::Failed`]
+/// if an earlier one, as after data loss.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// Promise to refuse older epochs, and tell of the log: [`Answer::Sealed`].
+    /// Promise to reject older epochs and report the state of the log. Response: [`MemberResponse::Sealed`].
     Seal,
     /// Drop the batches after `keep`, and store the history.
     Align {
-        /// The last batch that stays.
+        /// The last batch to retain.
         keep: Index,
-        /// The driver's.
+        /// The driver's epoch history.
         history: History,
     },
-    /// Store batches: `first`, and as many as is convenient up to `last`. They are taken from memory or from a [source](Driver::source), and
-    /// each must be of the epoch that the [history](Driver::history) has for it: [`Answer::Appended`]. If `first` cannot be had now, it has failed.
+    /// Store batch `first` and any number of its successors up to `last`. Response: [`MemberResponse::Appended`].
+    ///
+    /// The batches come from memory or from a [source](Driver::source), and each must have the epoch that the
+    /// [history](Driver::history) gives for it. The request fails if `first` is currently unavailable.
     Append {
-        /// The one that follows the member's last.
+        /// The batch that follows the member's last batch.
         first: Index,
-        /// The last of the log.
+        /// The last batch of the log.
         last: Index,
     },
     /// Drop the batches up to this one.
     Trim(Index),
     /// Become a voter.
     Admit,
-    /// Become blank; get the rows of another member as of a checkpoint of that one's, an empty log that begins there, and the history; become a learner.
+    /// Become blank, copy the rows of a donor member as of one of its checkpoints, start an empty log at that
+    /// checkpoint, store the history, and become a learner.
     ///
-    /// The member keeps its promise, and stays as it is until a donor is found. That one [follows](Progress::follows), does not differ, and has promised this
-    /// epoch when its rows are read. It is the one with the latest checkpoint: the batches after another's may be gone.
+    /// The member retains its promise and stays unchanged until a donor is found. The donor must [follow the
+    /// log](Progress::follows), must not have diverged, and must have promised this epoch when its rows are read. Among
+    /// such members, the one with the latest checkpoint is used, because the batches after an older checkpoint may have
+    /// been trimmed.
     Rebuild(History),
 }
 
-/// What became of a request.
+/// The outcome of a request to a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// It has promised.
+    /// The member has promised the driver's epoch.
     Sealed(MemberLog),
-    /// It has the batches up to this one.
+    /// The member has stored all batches up to this index.
     Appended(Index),
-    /// It is done.
+    /// The request succeeded.
     Done,
-    /// It may have been done or not. As the answer to a `Seal` that was not asked for, it tells of a member that is out of reach with no request under way.
+    /// The outcome of the request is unknown. Reported for a `Seal` that the driver did not request, it marks an idle
+    /// member as unreachable.
     Failed,
     /// The member has promised a later epoch.
     Fenced,
 }
 
-/// How far a member is.
+/// The replication progress of a member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
     stage: Stage,
-    /// What it counts for, as far as is known.
+    /// The member's last known role.
     pub standing: Standing,
-    /// It has acknowledged the driver's log up to here.
+    /// The last batch of the driver's log that the member has acknowledged.
     pub matched: Index,
-    /// It has dropped the batches up to here.
+    /// The last batch that the member has trimmed.
     pub trimmed: Index,
-    /// It needs the batches up to here no more.
+    /// The last batch that the member has applied durably and no longer needs.
     pub checkpoint: Index,
-    /// Its rows are not what the log says. It stores batches and votes until it can be built anew, and is neither read nor a donor.
+    /// True if the member's rows do not match the log. It stores batches and votes until it can be rebuilt, but serves
+    /// no reads and is not used as a donor.
     pub differs: bool,
 }
 
@@ -77,44 +89,45 @@ pub struct Progress {
 enum Stage {
     #[default]
     Unsealed,
-    /// A request has failed, and it is not sealed again yet.
+    /// A request failed, and the member has not been sealed again.
     Lost,
     Sealed(MemberLog),
-    /// Its log is a prefix of the driver's. A learner has all that it may have acknowledged when it has come to `admission`.
+    /// The member's log is a prefix of the driver's. Once a learner reaches `admission`, it has every batch that it may
+    /// have acknowledged earlier.
     Aligned {
         admission: Index,
     },
-    /// It cannot follow the log.
+    /// The member cannot follow the log and is being rebuilt.
     Rebuilding,
 }
 
 impl Progress {
-    /// Whether it takes batches.
+    /// Returns true if the member accepts new batches.
     pub fn follows(&self) -> bool {
         matches!(self.stage, Stage::Aligned { .. })
     }
 
-    /// Whether it takes batches, and counts for their commit.
+    /// Returns true if the member accepts new batches and counts toward their commit quorum.
     pub fn votes(&self) -> bool {
         self.follows() && self.standing == Standing::Voter
     }
 
-    /// Whether it is being built anew.
+    /// Returns true if the member is being rebuilt.
     pub fn is_rebuilding(&self) -> bool {
         self.stage == Stage::Rebuilding
     }
 
-    /// Returns true if it answered its seal without data that counts, and has not started to catch up.
+    /// Returns true if the member was sealed as a non-voter and has not started to catch up.
     pub fn lacks_data(&self) -> bool {
         self.standing != Standing::Voter && matches!(self.stage, Stage::Sealed(_))
     }
 
-    /// Whether a new driver could count it, as far as is known.
+    /// Returns true if, by its last known state, the member would count toward a new driver's seal quorum.
     pub fn is_sealed_voter(&self) -> bool {
         self.standing == Standing::Voter && matches!(self.stage, Stage::Sealed(_) | Stage::Aligned { .. })
     }
 
-    /// Whether a batch can be read from it, now or when it is aligned.
+    /// Returns true if the batch may be readable from the member, now or after it is aligned.
     fn may_have(&self, index: Index) -> bool {
         match &self.stage {
             Stage::Unsealed => true,
@@ -129,11 +142,11 @@ impl Progress {
     }
 }
 
-/// The log that the driver goes on with.
+/// The log that the driver has adopted and extends.
 #[derive(Clone, Debug)]
 struct Log {
     history: History,
-    /// Whose it was.
+    /// The member whose log was adopted.
     adopted_from: SiteId,
     /// The first batch of this epoch.
     opening: Index,
@@ -141,15 +154,15 @@ struct Log {
     committed: Index,
 }
 
-/// A change of the rule.
+/// A configuration change in progress.
 #[derive(Clone, Debug)]
 struct Change {
     next: Rule,
-    /// The batches from this one on are committed by both rules; `None`: new members are still being built.
+    /// The first batch that needs a quorum of both configurations, or `None` while new members are still being built.
     joint_from: Option<Index>,
 }
 
-/// The driver.
+/// The state machine that replicates a group's log during one epoch.
 #[derive(Clone, Debug)]
 pub struct Driver {
     epoch: Epoch,
@@ -157,7 +170,7 @@ pub struct Driver {
     change: Option<Change>,
     members: BTreeMap<SiteId, Progress>,
     log: Option<Log>,
-    /// Members that need batches up to here are not waited for.
+    /// Batches up to this index are no longer retained for lagging members.
     expired: Index,
     is_over: bool,
     /// The member whose log is adopted even without a quorum.
@@ -165,7 +178,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Begins with the rule that is `stored`, and changes over to the one that is `wanted`.
+    /// Creates a driver that starts with the `stored` configuration and changes to the `wanted` one.
     pub fn new(epoch: Epoch, stored: Rule, wanted: Rule) -> Driver {
         let members = stored.members.union(&wanted.members).map(|member| (*member, Progress::default())).collect();
         let change = (wanted != stored).then_some(Change { next: wanted, joint_from: None });
@@ -178,66 +191,69 @@ impl Driver {
         self.survivor = Some(survivor);
     }
 
-    /// Its epoch.
+    /// Returns the driver's epoch.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// The rule in force.
+    /// Returns the current configuration.
     pub fn rule(&self) -> &Rule {
         &self.rule
     }
 
-    /// How far a member is; `None`: it is none.
+    /// Returns the progress of a member, or `None` if the site is not a member.
     pub fn progress(&self, member: SiteId) -> Option<&Progress> {
         self.members.get(&member)
     }
 
-    /// Whether it can do nothing more: a later driver has begun, or the member whose log it has adopted was lost before that was committed, and enough
-    /// others are there for a new driver. Without these it waits for that member.
+    /// Returns true if the driver must be replaced. That is the case if a later driver has started. It is also the case
+    /// if the member whose log was adopted failed before that log was committed, and enough other members are available
+    /// for a new driver. Without enough members, the driver waits for the failed one.
     pub fn is_over(&self) -> bool {
         self.is_over
     }
 
-    /// The member whose log was adopted, once one was. It has that log up to the [last](Driver::last) batch before the first [`Driver::propose`].
+    /// Returns the member whose log was adopted, if any. That member has the log up to the batch that was
+    /// [last](Driver::last) before the first [`Driver::propose`].
     pub fn adopted_from(&self) -> Option<SiteId> {
         self.log.as_ref().map(|log| log.adopted_from)
     }
 
-    /// The history of the log, once one was adopted.
+    /// Returns the epoch history of the log, or `None` if no log has been adopted.
     pub fn history(&self) -> Option<&History> {
         self.log.as_ref().map(|log| &log.history)
     }
 
-    /// The last batch of the log.
+    /// Returns the index of the last batch in the log.
     pub fn last(&self) -> Index {
         self.log.as_ref().map_or(0, |log| log.last)
     }
 
-    /// The last batch that is known to be committed: 0 before the first one of this epoch is.
+    /// Returns the last batch that is known to be committed, or 0 until the first batch of this epoch is committed.
     pub fn committed(&self) -> Index {
         self.log.as_ref().map_or(0, |log| log.committed)
     }
 
-    /// Whether enough members take batches for one to be committed.
+    /// Returns true if enough voters accept batches to commit one.
     pub fn has_quorum(&self) -> bool {
         self.is_quorum(|progress| self.can_commit(progress))
     }
 
-    /// Adds a batch to the log; `None`: none was adopted yet, or the driver is over.
+    /// Appends a batch to the log and returns its index. Returns `None` if no log has been adopted or the driver has
+    /// terminated.
     pub fn propose(&mut self) -> Option<Index> {
         let log = self.log.as_mut().filter(|_| !self.is_over)?;
         log.last += 1;
         Some(log.last)
     }
 
-    /// A member from which a batch can be read.
+    /// Returns a member from which the batch can be read.
     pub fn source(&self, index: Index) -> Option<SiteId> {
         let has = |progress: &Progress| progress.follows() && progress.may_have(index);
         self.members.iter().find(|(_, progress)| has(progress)).map(|(member, _)| *member)
     }
 
-    /// What a member is to do now.
+    /// Returns the next request for a member, if any.
     pub fn next(&self, member: SiteId) -> Option<Request> {
         let progress = self.members.get(&member).filter(|_| !self.is_over)?;
         match (&progress.stage, &self.log) {
@@ -259,15 +275,15 @@ impl Driver {
         let append =
             (progress.matched < log.last).then_some(Request::Append { first: progress.matched + 1, last: log.last });
         let spare = self.spare().min(progress.checkpoint).min(progress.matched);
-        // A member that never runs out of batches to store trims all the same.
+        // Trim periodically even if the member always has batches to append.
         let is_due = spare > progress.trimmed && (append.is_none() || spare - progress.trimmed >= Self::TRIM);
         if is_due { Some(Request::Trim(spare)) } else { append }
     }
 
-    /// So many batches are trimmed although others wait to be stored.
+    /// Number of trimmable batches at which trimming takes priority over appending.
     pub const TRIM: Index = 1024;
 
-    /// Takes note of what became of the request that a member was given last.
+    /// Processes the response to a member's latest request.
     pub fn answered(&mut self, member: SiteId, request: &Request, answer: Answer) {
         let Some(progress) = self.members.get_mut(&member) else { return };
         match (request, answer) {
@@ -277,9 +293,10 @@ impl Driver {
                 progress.checkpoint = progress.checkpoint.min(theirs.last).max(theirs.trimmed);
                 progress.stage = Stage::Sealed(theirs);
             }
-            // Also before a `Rebuild`: only a seal keeps the request from being carried out after that.
+            // This also applies before a `Rebuild`, because only a seal prevents the failed request from executing
+            // after the rebuild.
             (_, Answer::Failed) => progress.stage = Stage::Lost,
-            // It was given up while the request was under way.
+            // A rebuild was scheduled while the request was in flight.
             (Request::Align { .. } | Request::Append { .. } | Request::Trim(_) | Request::Admit, _)
                 if progress.is_rebuilding() => {}
             (Request::Align { keep, .. }, Answer::Done) => {
@@ -295,16 +312,18 @@ impl Driver {
         self.advance();
     }
 
-    /// A member has applied the batches up to this one, durably, and needs none of them any more.
+    /// Records that a member has durably applied all batches up to `checkpoint` and no longer needs them.
     ///
-    /// A checkpoint from before a `Rebuild` must not be told after the answer to the `Seal` that follows it: the new rows may be older.
+    /// A checkpoint from before a `Rebuild` must not be reported after the response to the following `Seal`, because
+    /// the new rows may be older.
     pub fn checkpointed(&mut self, member: SiteId, checkpoint: Index) {
         if let Some(progress) = self.members.get_mut(&member) {
             progress.checkpoint = checkpoint;
         }
     }
 
-    /// The rows of a member are not what the log says: it is built anew as soon as the group can spare it, and [differs](Progress::differs) until then.
+    /// Marks a member whose rows do not match the log as [diverged](Progress::diverged). It is rebuilt as soon as the
+    /// group can spare it.
     pub fn differs(&mut self, member: SiteId) {
         if let Some(progress) = self.members.get_mut(&member).filter(|progress| progress.standing != Standing::Blank) {
             progress.differs = true;
@@ -328,23 +347,24 @@ impl Driver {
         can_start
     }
 
-    /// Batches up to this one are kept no longer for members that lag.
+    /// Stops retaining batches up to `through` for lagging members.
     pub fn expire(&mut self, through: Index) {
         self.expired = self.expired.max(through);
     }
 
-    /// The rule that is to be stored now, as the whole log is committed by it.
+    /// Returns the new configuration once the whole log is committed under it. The caller must then store it.
     pub fn rule_to_store(&self) -> Option<&Rule> {
         let change = self.change.as_ref().filter(|_| !self.is_over)?;
         (self.committed() >= change.joint_from?).then_some(&change.next)
     }
 
-    /// Whether the change of the rule waits for a batch to be [proposed](Driver::propose).
+    /// Returns true if the configuration change is waiting for a batch to be [proposed](Driver::propose).
     pub fn wants_batch(&self) -> bool {
         self.change.as_ref().and_then(|change| change.joint_from).is_some_and(|from| self.last() < from)
     }
 
-    /// The [rule](Driver::rule_to_store) is stored, durably. Those who are not part of it are members no more.
+    /// Records that the [new configuration](Driver::config_to_store) is stored durably, and removes the members that
+    /// are not part of it.
     pub fn rule_stored(&mut self) {
         let Some(change) = self.change.take() else { return };
         self.members.retain(|member, _| change.next.members.contains(member));
@@ -352,7 +372,8 @@ impl Driver {
         self.advance();
     }
 
-    /// Draws the conclusions of what members have said.
+    /// Updates the driver's state from the members' progress: adopts a log, advances the commit index and schedules
+    /// rebuilds.
     fn advance(&mut self) {
         if self.log.is_none() {
             self.log = self.adopt();
@@ -367,7 +388,7 @@ impl Driver {
         if let Some(log) = self.log.as_mut().filter(|_| reached >= opening) {
             log.committed = log.committed.max(reached);
         }
-        // One at a time: each leaves fewer voters for the next.
+        // Decide one member at a time, because each rebuild leaves fewer voters.
         while let Some(member) = self.members.keys().copied().find(|member| self.is_to_be_rebuilt(*member)) {
             self.members.entry(member).and_modify(Progress::rebuild);
         }
@@ -375,7 +396,8 @@ impl Driver {
         self.is_over |= self.committed() == 0 && is_lost && self.can_seal_without(adopted_from);
     }
 
-    /// Whether the joint phase can begin. Any earlier, commits would stop, or a rule be stored by which no driver can begin.
+    /// Returns true if the joint phase can start. Starting earlier would stall commits, or store a configuration under
+    /// which no driver can start.
     fn is_ready_for_change(&self) -> bool {
         let Some(Change { next, joint_from: None }) = &self.change else { return false };
         let can_commit = |member| self.members.get(&member).is_some_and(|progress| self.can_commit(progress));
@@ -384,7 +406,7 @@ impl Driver {
             && next.count(|member| self.is_sealed_voter(member)) >= next.seal_quorum()
     }
 
-    /// Whether a member needs batches that are gone.
+    /// Returns true if the member needs batches that are no longer available.
     fn is_stranded(&self, progress: &Progress) -> bool {
         match (&progress.stage, &self.log) {
             (Stage::Sealed(theirs), Some(log)) => log.agreement(theirs).is_none(),
@@ -397,7 +419,8 @@ impl Driver {
         }
     }
 
-    /// A voter that is built anew is as good as lost until it is admitted: with more than t of these, no driver could ever begin again.
+    /// Returns true if the member should be rebuilt now. A voter that is being rebuilt counts as failed until it is
+    /// admitted again. With more than t such voters, no driver could ever start again.
     fn is_to_be_rebuilt(&self, member: SiteId) -> bool {
         let Some(progress) = self.members.get(&member) else { return false };
         let is_stranded = self.is_stranded(progress);
@@ -412,7 +435,7 @@ impl Driver {
             return self.can_seal_without(member) || (has_donor && !self.is_quorum(will_commit));
         }
         let can_commit = |other| other != member && self.members.get(&other).is_some_and(|p| self.can_commit(p));
-        // Before the first commit it may be alone in having the adopted log.
+        // Before the first commit, the member may hold the only copy of the adopted log.
         progress.differs
             && progress.follows()
             && self.committed() > 0
@@ -433,7 +456,7 @@ impl Driver {
             .all(|rule| rule.count(|other| other != member && self.is_sealed_voter(other)) >= rule.seal_quorum())
     }
 
-    /// The latest log of a quorum of sealed voters.
+    /// Returns the latest log among a quorum of sealed voters.
     fn adopt(&self) -> Option<Log> {
         let sealed = self.rule.members.iter().filter_map(|member| match &self.members.get(member)?.stage {
             Stage::Sealed(log) if log.standing == Standing::Voter => Some((*member, log)),
@@ -443,34 +466,34 @@ impl Driver {
         if !has_survivor && sealed.clone().count() < self.rule.seal_quorum() {
             return None;
         }
-        // The history has to reach as far back as anybody's batches do.
+        // The history must cover the oldest batch that any sealed voter still has.
         let trimmed = sealed.clone().map(|(_, log)| log.trimmed).min()?;
         let (adopted_from, log) = sealed.max_by_key(|(_, log)| (log.position(), std::cmp::Reverse(log.trimmed)))?;
         let history = log.history.continued(trimmed, log.last, self.epoch);
         Some(Log { history, adopted_from, opening: log.last + 1, last: log.last, committed: 0 })
     }
 
-    /// The rules that commit. The next driver finds one of them stored.
+    /// Returns the configurations whose quorums a commit needs. The next driver will find one of them stored.
     fn rules(&self) -> impl Iterator<Item = &Rule> {
         let joint = self.change.iter().filter(|change| change.joint_from.is_some());
         joint.map(|change| &change.next).chain([&self.rule])
     }
 
-    /// The greatest value that a quorum has reached, by each rule that commits.
+    /// Returns the greatest value that a quorum has reached in every active configuration.
     fn reached(&self, value: impl Fn(&Progress) -> Index) -> Index {
         let of = |member| self.members.get(&member).map_or(0, &value);
         self.rules().map(|rule| rule.reached(of)).min().unwrap_or(0)
     }
 
-    /// Whether such members are enough for a commit.
+    /// Returns true if the members that satisfy `predicate` form a commit quorum.
     fn is_quorum(&self, is_such: impl Fn(&Progress) -> bool) -> bool {
         self.reached(|progress| Index::from(is_such(progress))) > 0
     }
 
-    /// The last batch that no member is kept waiting for.
+    /// Returns the last batch that no longer has to be retained for any member.
     fn spare(&self) -> Index {
         if self.members.values().any(Progress::is_rebuilding) {
-            // It will go on from a checkpoint that is not known yet.
+            // A member that is being rebuilt will resume from a checkpoint that is not known yet.
             return 0;
         }
         let needed = self.members.values().map(|progress| progress.checkpoint).min().unwrap_or(0);
@@ -481,7 +504,8 @@ impl Driver {
 }
 
 impl Log {
-    /// Up to where a member's log is part of this one; `None`: it cannot go on from there.
+    /// Returns the last index at which a member's log matches this one, or `None` if the member cannot resume from
+    /// there.
     fn agreement(&self, theirs: &MemberLog) -> Option<Index> {
         let agreement = self.history.agreement(&theirs.history, theirs.last.min(self.last));
         agreement.filter(|keep| theirs.standing != Standing::Blank && *keep >= theirs.trimmed)

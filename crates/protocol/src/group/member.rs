@@ -1,36 +1,37 @@
-//! What a member knows of its log.
+//! The state of a member's log.
 
 use super::{Epoch, History, Index};
 use crate::election::nomination::Position;
 use serde::{Deserialize, Serialize};
 
-/// What a member counts for.
+/// A member's role in quorums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Standing {
-    /// It has no complete copy of the rows: it is new, has lost its data, or is being built.
+    /// The member has no complete copy of the rows: it is new, has lost its data or is being rebuilt.
     #[default]
     Blank,
-    /// It has one, and follows the log. It may have forgotten batches that it had acknowledged, so it is part of no quorum.
+    /// The member has a complete copy and follows the log. It may have lost batches that it acknowledged, so it counts
+    /// toward no quorum.
     Learner,
-    /// It is part of quorums.
+    /// The member counts toward quorums.
     Voter,
 }
 
-/// A member's log, as a seal finds it.
+/// The state of a member's log at the time of a seal.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MemberLog {
-    /// What it counts for.
+    /// The member's role.
     pub standing: Standing,
-    /// Of its batches, and perhaps of some that it has yet to get.
+    /// The epoch history of its batches, which may also cover batches that it has not received yet.
     pub history: History,
-    /// It has the batches after this one,
+    /// The last trimmed batch. The member has the batches after it.
     pub trimmed: Index,
-    /// up to this one.
+    /// The last batch that the member has.
     pub last: Index,
 }
 
 impl MemberLog {
-    /// How late it is, beside other logs.
+    /// Returns the position of the last batch, for comparison with other logs.
     pub fn position(&self) -> Position {
         let epoch: Epoch = self.history.epoch_of(self.last).unwrap_or(0);
         Position { epoch, index: self.last }

@@ -1,24 +1,25 @@
-//! Whom a write is brought to, and when enough of them have it.
+//! Tracks which sites a write is sent to and whether it has reached its quorum.
 //!
-//! Invariant: a site counts once, and a stand-in only in the place of a copy that has failed.
+//! Invariant: each site counts once, and a stand-in counts only in place of a failed replica.
 
 use atoll_model::SiteId;
 
-/// One write, which one copy has.
+/// The acknowledgements of one write, which the origin replica already has.
 #[derive(Clone, Debug)]
 pub struct Acks {
     quorum: usize,
     natural: Vec<SiteId>,
     hinted: Vec<SiteId>,
-    /// Sites that are asked, and whether as stand-ins.
+    /// Sites with a request in flight, each with a flag that is true for a stand-in.
     asked: Vec<(SiteId, bool)>,
     failed: Vec<SiteId>,
-    /// Sites that may stand in, and have not been asked.
+    /// Possible stand-ins that have not been contacted yet.
     spare: Vec<SiteId>,
 }
 
 impl Acks {
-    /// A write at `origin`. `copies`: the other ones, and whether each can be reached. `spare`: sites that can, and may stand in; the last is asked first.
+    /// Starts tracking a write at `origin`. `replicas` lists the other replicas and whether each is reachable. `spare`
+    /// lists the reachable sites that may act as stand-ins, which are used from last to first.
     pub fn new(quorum: usize, origin: SiteId, copies: &[(SiteId, bool)], spare: Vec<SiteId>) -> Acks {
         let of = |reached: bool| copies.iter().filter(move |(_, is)| *is == reached).map(|(site, _)| *site);
         let asked = of(true).filter(|_| quorum > 1).map(|site| (site, false)).collect();
@@ -28,12 +29,12 @@ impl Acks {
         acks
     }
 
-    /// The sites whose answers are waited for, and whether they are stand-ins.
+    /// Returns the sites with a request in flight, each with a flag that is true for a stand-in.
     pub fn asked(&self) -> &[(SiteId, bool)] {
         &self.asked
     }
 
-    /// A site has the write, or will not get it now. The answer is a site to be asked to stand in.
+    /// Records that a site stored the write or failed to. Returns a stand-in to send the write to, if one is needed.
     pub fn answered(&mut self, site: SiteId, has_it: bool) -> Option<SiteId> {
         let (_, stands_in) = self.asked.remove(self.asked.iter().position(|(asked, _)| *asked == site)?);
         match (has_it, stands_in) {
@@ -51,22 +52,22 @@ impl Acks {
         Some(site)
     }
 
-    /// Whether enough have it.
+    /// Returns true if the quorum has been reached.
     pub fn is_met(&self) -> bool {
         self.natural.len() + self.hinted.len() >= self.quorum
     }
 
-    /// Whether enough may still get it.
+    /// Returns true if the quorum can still be reached.
     pub fn can_be_met(&self) -> bool {
         self.natural.len() + self.hinted.len() + self.asked.len() >= self.quorum
     }
 
-    /// The copies that have it, and the stand-ins.
+    /// Returns the replicas and the stand-ins that have the write.
     pub fn achieved(&self) -> (&[SiteId], &[SiteId]) {
         (&self.natural, &self.hinted)
     }
 
-    /// The copies that do not.
+    /// Returns the replicas that have not acknowledged the write.
     pub fn missing(&self) -> impl Iterator<Item = SiteId> {
         self.failed.iter().copied().chain(self.asked.iter().filter(|(_, stands_in)| !stands_in).map(|(site, _)| *site))
     }

@@ -1,40 +1,45 @@
-//! What a copy may forget.
+//! Determines what a replica may garbage-collect.
 //!
-//! Its log is needed until all copies have it; a copy that is away for long gets all rows instead. A tombstone is needed until its deletion is *causally stable* (Baquero,
-//! Almeida, Shoker, 2014): every copy has it, and this one has all that they had written before they did. Time alone never lets one go.
+//! The log is needed until all replicas have it. A replica that is unavailable for too long receives a full transfer
+//! instead. A tombstone is needed until its deletion is *causally stable* (Baquero, Almeida, Shoker, 2014): every
+//! replica has the deletion, and this replica has everything that the others wrote before they received it. Elapsed
+//! time alone never allows purging a tombstone.
 //!
-//! Invariant: a tombstone that may go has been unchanged since a moment of which both were seen afterwards, in that order.
+//! Invariant: a purgeable tombstone is unchanged since a checkpoint for which both conditions were later observed, in
+//! that order.
 
 use super::{Other, Place};
 use atoll_model::SiteId;
 use atoll_model::leaderless::{Clock, Forget, Standing};
 
-/// Microseconds for which the log is kept for a copy that does not ask for it: at least so many, and at most twice that.
+/// Minimum time, in microseconds, for which the log is retained for a replica that does not fetch it. The maximum is
+/// twice as long.
 const LOG_KEPT: u64 = 3600 * 1_000_000;
 
-/// The state of one copy.
+/// The garbage collection state of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Floor {
     moment: Option<Moment>,
-    /// The last one that has become stable.
+    /// The last checkpoint that became stable.
     stable: Option<Moment>,
-    /// A time of the store, and how far the log was then.
+    /// A store timestamp and the replica's clock at that time, used to expire the log.
     aged: Option<(u64, Clock)>,
 }
 
-/// A moment in the life of the copy.
+/// The state of the replica at one point in time, tracked until it is causally stable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Moment {
-    /// The time of its store.
+    /// The store timestamp.
     at: u64,
-    /// It had nothing beyond.
+    /// An upper bound on the changes that the replica had at that time.
     had: Clock,
-    /// What the others had when all of them had that.
+    /// The combined clock of the other replicas when all of them first covered `local_clock`.
     theirs: Option<Clock>,
 }
 
 impl Floor {
-    /// Looks at how far the copy at a site is, at the time `at` of its store, and at the others.
+    /// Returns what the replica at `site` may garbage-collect, given its state at store timestamp `at` and the states
+    /// of its peers.
     pub fn step(&mut self, site: SiteId, own: &Standing, at: u64, others: &[Other]) -> Forget {
         let copies = || others.iter().filter(|other| other.place != Place::Outside);
         let clocks: Vec<Clock> =
@@ -43,14 +48,14 @@ impl Floor {
         log.join(&self.aged.take_if(|(then, _)| *then + LOG_KEPT < at).map(|(_, clock)| clock).unwrap_or_default());
         self.aged.get_or_insert_with(|| (at, own.clock.clone()));
 
-        // What a site that is gone for good had not finished sending will never be complete.
+        // An incomplete transfer from a permanently removed site will never complete, so do not wait for it.
         let is_there = |origin: SiteId| origin == site || copies().any(|other| other.site == origin);
         let had = own
             .horizon
             .iter()
             .map(|(origin, end)| (origin, if is_there(origin) { end } else { own.clock.get(origin) }));
         let had: Clock = had.collect();
-        // The end of a transfer may bring tombstones that the horizon has covered from its beginning.
+        // The end of a transfer may deliver tombstones that the horizon has covered since the transfer started.
         if self.moment.is_none()
             && self.stable.as_ref().is_none_or(|stable| stable.had != had || stable.at <= own.merged_at)
         {
@@ -67,12 +72,14 @@ impl Floor {
         Forget { log, deletions }
     }
 
-    /// Some tombstones were left that could have gone, or the fragment has other copies now: what was waited for is waited for anew.
+    /// Restarts stability tracking. Call this if purgeable tombstones were left behind or the fragment's replica set
+    /// has changed.
     pub fn begin_anew(&mut self) {
         (self.moment, self.stable) = (None, None);
     }
 
-    /// The time of the store up to which all copies have what this one has; `None`: all of it.
+    /// Returns the store timestamp up to which all replicas have this replica's changes, or `None` if they have all of
+    /// them.
     pub fn shared_until(&self) -> Option<u64> {
         match (&self.moment, &self.stable) {
             (None, Some(_)) => None,

@@ -1,60 +1,61 @@
-//! What a copy does next, by what it has heard of the others.
+//! Chooses a replica's next synchronization action from the last reported states of its peers.
 //!
-//! Invariant: it asks one copy at a time, for all that it lacks of whichever site. So no change comes twice, and any copy can pass on those of one that is dead.
+//! Invariant: a replica pulls from one peer at a time and requests all missing changes, whatever their origin. No
+//! change is therefore received twice, and any replica can relay the changes of a failed one.
 
 use atoll_model::SiteId;
 use atoll_model::leaderless::{Asked, Role, Standing};
 
-/// What the catalog says of a site and a fragment.
+/// A site's relation to a fragment according to the catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// It has a copy that serves.
+    /// The site has a serving replica.
     Serving,
-    /// It is getting one.
+    /// The site's replica is being backfilled.
     Joining,
-    /// It has none, and may stand in.
+    /// The site has no replica, but may act as a stand-in.
     Outside,
 }
 
-/// Another site, as it was last heard of.
+/// The last reported state of another site.
 #[derive(Clone, Debug)]
 pub struct Other {
-    /// Which.
+    /// The site's ID.
     pub site: SiteId,
-    /// What it is meant to be.
+    /// The site's status in the catalog.
     pub place: Place,
-    /// How far it is; `None`: it has not been heard of.
+    /// The state of the site's replica, or `None` if no report has been received.
     pub standing: Option<Standing>,
-    /// Whether it can be reached, and the topology leads from there to here.
+    /// True if the site is reachable and the replication topology lets this site pull from it.
     pub is_followed: bool,
 }
 
-/// What a copy does.
+/// A synchronization action of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// It asks a site for a transfer.
+    /// Request a transfer from a site.
     Ask(SiteId, Asked),
-    /// Another copy has commits of its own that it has lost: it is void.
+    /// Mark this replica void, because a peer has commits of this site that this replica has lost.
     Void,
-    /// It has stood in, and is needed no more.
+    /// Discard this stand-in, which is no longer needed.
     Discard,
 }
 
 impl Place {
-    /// Whether a site in this place and role has all rows of the fragment.
+    /// Returns true if a site with this status and `role` has all rows of the fragment.
     pub fn is_whole(self, role: Role) -> bool {
         matches!((self, role), (Place::Serving, Role::Untouched) | (Place::Serving | Place::Joining, Role::Whole))
     }
 }
 
 impl Other {
-    /// How far it is, if it has all rows.
+    /// Returns the peer's replica state if it has all rows.
     pub fn whole(&self) -> Option<&Standing> {
         self.standing.as_ref().filter(|standing| self.place.is_whole(standing.role))
     }
 }
 
-/// What the copy at a site has to do, if anything.
+/// Returns the next action for the replica at `site`, if any.
 pub fn next(site: SiteId, place: Place, own: &Standing, others: &[Other]) -> Option<Next> {
     if own.role == Role::StandIn {
         let has_all = |other: &Other| other.whole().is_some_and(|theirs| theirs.clock.covers(&own.clock));
@@ -65,12 +66,13 @@ pub fn next(site: SiteId, place: Place, own: &Standing, others: &[Other]) -> Opt
     }
     let followed = || others.iter().filter(|other| other.is_followed);
     if !place.is_whole(own.role) {
-        // A serving replica that is away may be the only one left with writes that this one has acknowledged.
+        // An unreachable serving replica may be the only one left with writes that this replica acknowledged.
         let is_away = |other: &Other| other.place == Place::Serving && (!other.is_followed || other.standing.is_none());
         if place == Place::Serving && others.iter().any(is_away) {
             return None;
         }
-        // From the copy that has most of this site's earlier writes, as the rest would have it begin anew once more.
+        // Rebuild from the replica with the most of this site's earlier writes. Otherwise the missing writes would
+        // trigger another rebuild.
         let sources = followed().filter_map(|other| Some((other.whole()?.clock.get(site), other.site)));
         return sources.max().map(|(_, source)| Next::Ask(source, Asked::Everything));
     }
@@ -80,12 +82,12 @@ pub fn next(site: SiteId, place: Place, own: &Standing, others: &[Other]) -> Opt
     let worth = |other: &Other| {
         let stands_in = |theirs: &&Standing| theirs.role == Role::StandIn && own.clock.covers(&theirs.logged_since);
         let theirs = other.whole().or(other.standing.as_ref().filter(stands_in))?;
-        // Its transfer would be refused.
+        // A transfer from this peer would be rejected as out of date.
         if !theirs.clock.covers(&own.floor) {
             return None;
         }
         let ahead = theirs.clock.iter().filter(|(origin, position)| *position > own.clock.get(*origin));
-        // Whose changes have been waiting longest, so that a busy site does not keep another one's away.
+        // Prefer the peer with the oldest missing changes, so that a busy site cannot starve the others.
         let oldest = ahead.clone().map(|(origin, _)| own.clock.get(origin)).min()?;
         Some((ahead.count(), std::cmp::Reverse(oldest), other.site))
     };

@@ -1,7 +1,9 @@
-//! The decisions of a copy of a leaderless table: whom it asks for changes ([`next`]), what it may forget ([`Floor`]), and when a write has its quorum ([`Acks`]).
+//! The decisions of a replica of a leaderless table: which peer to pull changes from ([`next_sync_action`]), what to
+//! garbage-collect ([`GcTracker`]), and when a write has reached its quorum ([`Acks`]).
 //!
-//! All rest on one thing: a copy's clock says up to which commit of each site it has everything. Copies tell each other their clocks, and one that lacks something asks one
-//! that has it. What is heard may be old: then a copy asks in vain, or forgets later.
+//! All are based on vector clocks. For each site, a replica's clock gives the commit up to which the replica has all
+//! changes of that site. Replicas exchange clocks, and one that is behind pulls from one that is ahead. An outdated
+//! peer clock causes only a useless request or delayed garbage collection.
 
 mod acks;
 mod floor;

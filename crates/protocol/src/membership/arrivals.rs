@@ -1,18 +1,19 @@
-//! When the next heartbeat is overdue: the phi-accrual failure detector (Hayashibara, Défago, Yared, Katayama, *The φ Accrual Failure
-//! Detector*, SRDS 2004).
+//! The phi-accrual failure detector, which determines when a heartbeat is overdue (Hayashibara, Défago, Yared,
+//! Katayama, *The φ Accrual Failure Detector*, SRDS 2004).
 //!
-//! φ = −log10 of the probability that a heartbeat comes later than the silence has lasted by now, if the gaps between heartbeats
-//! are normally distributed as the last [`WINDOW`] of them were. A threshold of 8 is wrong once in 10⁸ gaps, as far as they are.
+//! φ is −log10 of the probability that a gap between heartbeats is longer than the current silence. The gaps are
+//! modeled as normally distributed, with the mean and deviation of the last [`WINDOW`] gaps. Under this model, a
+//! threshold of 8 gives one false positive in 10⁸ gaps.
 //!
-//! Invariant: the deviation is never taken for less than a tenth of the interval, so that a network which has been regular for long
-//! is not held to it to the millisecond; a gap counts as no less than half an interval and no more than the time-out, so
-//! that neither a burst after a pause nor an outage decides about the time after it.
+//! Invariants: the standard deviation is at least a tenth of the interval, so that a very regular network does not make
+//! the detector oversensitive. Each gap is clamped between half the interval and the timeout, so that neither a burst
+//! after a pause nor an outage distorts later estimates.
 
 use crate::time::Time;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Gaps that are remembered.
+/// Number of gaps in the sliding window.
 const WINDOW: usize = 100;
 
 /// The gaps between one node's heartbeats.
@@ -21,14 +22,15 @@ pub(super) struct Arrivals {
     interval: f64,
     longest: f64,
     gaps: VecDeque<f64>,
-    /// Of those gaps, worked out when the last one came.
+    /// The mean of `gaps`, updated with each heartbeat.
     mean: f64,
     deviation: f64,
     last: Option<Time>,
 }
 
 impl Arrivals {
-    /// Nothing is known but the interval at which heartbeats are sent. Until more is, the deviation is taken for a quarter of it.
+    /// Creates a detector with no samples. The initial estimate has a mean of `interval` and a deviation of a quarter
+    /// of it.
     pub(super) fn new(interval: Duration, timeout: Duration) -> Self {
         let interval = millis(interval);
         let (mean, deviation) = (interval, interval / 4.0);
@@ -36,7 +38,7 @@ impl Arrivals {
         Arrivals { interval, longest: millis(timeout), gaps, mean, deviation, last: None }
     }
 
-    /// A heartbeat has come.
+    /// Records the arrival of a heartbeat.
     pub(super) fn heartbeat(&mut self, now: Time) {
         if let Some(last) = self.last.replace(now) {
             if self.gaps.len() == WINDOW {
@@ -47,17 +49,17 @@ impl Arrivals {
         }
     }
 
-    /// The gap that is under way says nothing about the network: this node was not awake.
+    /// Discards the current gap. This node was paused, so the gap does not reflect the network.
     pub(super) fn interrupt(&mut self) {
         self.last = None;
     }
 
-    /// φ after such a silence.
+    /// Returns φ for the given silence.
     pub(super) fn phi(&self, silence: Duration) -> f64 {
         -tail((millis(silence) - self.mean) / self.deviation).log10()
     }
 
-    /// The silence after which φ is so many deviations ([`deviations`]) beyond the mean.
+    /// Returns the silence that exceeds the mean gap by the given number of standard [`deviations`].
     pub(super) fn overdue_after(&self, deviations: f64) -> Duration {
         Duration::from_millis((self.mean + deviations * self.deviation).ceil() as u64)
     }
@@ -70,11 +72,11 @@ impl Arrivals {
     }
 }
 
-/// How many standard deviations beyond the mean φ reaches the threshold.
+/// Returns the number of standard deviations above the mean at which φ reaches `threshold`.
 pub(super) fn deviations(threshold: f64) -> f64 {
     let probability = 10_f64.powf(-threshold);
     let (mut low, mut high) = (0.0, 40.0);
-    // `tail` falls, so halving finds the place; 60 times give more digits than there are.
+    // `tail` is decreasing, so use bisection. 60 iterations exceed the precision of an `f64`.
     for _ in 0..60 {
         let middle = (low + high) / 2.0;
         if tail(middle) > probability { low = middle } else { high = middle }
@@ -82,8 +84,9 @@ pub(super) fn deviations(threshold: f64) -> f64 {
     high
 }
 
-/// The probability that a standard normal variable is greater: half of erfc(deviations / √2), by the Chebyshev fit of Press and others
-/// (*Numerical Recipes*, 2nd edition, section 6.2), which is right to 1.2·10⁻⁷ of its value however small that is. It falls, and is never 0.
+/// Returns the probability that a standard normal variable exceeds `deviations`, which is erfc(deviations / √2) / 2.
+/// Uses the Chebyshev fit of Press et al. (*Numerical Recipes*, 2nd edition, section 6.2), whose relative error is
+/// below 1.2·10⁻⁷ everywhere. The result is decreasing and never 0.
 fn tail(deviations: f64) -> f64 {
     const FIT: [f64; 10] = [
         0.170_872_77,
@@ -149,8 +152,8 @@ mod tests {
 
     #[test]
     fn neither_bursts_nor_outages_decide() {
-        assert!(patience(&after(&[0; 200])) >= 1000, "a burst makes impatient");
-        assert!(patience(&after(&[3_600_000; 1])) < 8000, "an outage makes patient");
+        assert!(patience(&after(&[0; 200])) >= 1000, "a burst shortened the threshold too much");
+        assert!(patience(&after(&[3_600_000; 1])) < 8000, "an outage lengthened the threshold too much");
         let mut interrupted = after(&[1000; 200]);
         interrupted.interrupt();
         interrupted.heartbeat(Time(9_000_000));

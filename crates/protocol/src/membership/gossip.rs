@@ -1,8 +1,9 @@
-//! Which records go into a message: at most [`UPDATES`], whatever the number of nodes.
+//! Selects the records to piggyback on a message: at most [`MAX_UPDATES`], regardless of the number of nodes.
 //!
-//! First what the receiver is said to be, if that is bad, so that it can refute; then news, each of which is sent in a number of messages that grows with the
-//! logarithm of the number of nodes (SWIM, section 4.1); the rest is taken in turn from all records, receiver by receiver, so
-//! that whoever missed the news has heard of every node after so many messages as [`TURN`] goes into their number.
+//! The receiver's own record comes first if it is not marked alive, so that the receiver can refute it. Recent changes
+//! come next. Each is sent in a number of messages that is logarithmic in the number of nodes (SWIM, section 4.1). The
+//! remaining slots are filled round-robin from all records, with a separate cursor for each receiver. A node that
+//! missed a change therefore receives every record within n / [`MIN_ROUND_ROBIN_UPDATES`] messages, for n nodes.
 
 use super::member::Member;
 use super::message::{State, UPDATES, Update};
@@ -11,15 +12,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Records taken in turn, at least.
+/// Minimum number of records per message that are selected round-robin.
 pub const TURN: usize = 4;
 
-/// In how many messages news are sent, among so many nodes.
+/// Returns the number of messages in which a change is sent, in a cluster of `nodes` nodes.
 pub(super) fn sends(nodes: usize) -> u32 {
     3 * (usize::BITS - nodes.leading_zeros())
 }
 
-/// Chooses the records for a message to this node, or to one that is not known yet.
+/// Selects the records for a message to `to`, which is `None` for a receiver that is not a member yet.
 pub(super) fn select(members: &mut BTreeMap<NodeId, Member>, to: Option<NodeId>) -> Vec<Update> {
     let mut chosen = BTreeSet::new();
     let accused = to.filter(|to| members.get(to).is_some_and(|member| member.state() != State::Alive));
@@ -91,7 +92,7 @@ mod tests {
         let mut members = known(60);
         let news: Vec<NodeId> = (21..=60).map(NodeId).collect();
         for node in &news {
-            members.get_mut(node).expect("60 are known").sends = sends(60);
+            members.get_mut(node).expect("all 60 nodes are members").sends = sends(60);
         }
         for _ in 0..40 * sends(60) as usize / (UPDATES - TURN) + 1 {
             select(&mut members, Some(NodeId(1)));

@@ -1,6 +1,6 @@
-//! What one node knows of another.
+//! The state that one node tracks for a peer.
 //!
-//! Invariant: signs of life belong to one run of the node; a later run begins with none.
+//! Invariant: liveness information belongs to one incarnation of the peer. A later incarnation starts with none.
 
 use super::arrivals::Arrivals;
 use super::message::{Record, State, Told};
@@ -12,38 +12,38 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What is known.
+/// The tracked state of one peer.
 #[derive(Clone, Debug)]
 pub(super) struct Member {
     pub(super) record: Record,
     pub(super) uptime: Duration,
     pub(super) told: Told,
     pub(super) arrivals: Arrivals,
-    /// The last sign of life, of whichever kind; when it was first heard of, if there was none.
+    /// The time of the last direct or indirect sign of life, or of the peer's discovery if there was none.
     pub(super) last_sign: Time,
-    /// When a message from itself came last.
+    /// The time of the last message from the peer itself.
     pub(super) direct: Option<Time>,
     pub(super) watch: Watch,
-    /// When it was last pinged out of turn.
+    /// The time of the last probe outside the regular rounds.
     pub(super) asked: Time,
-    /// Smoothed, in microseconds.
+    /// The smoothed round-trip time to the peer, in microseconds.
     pub(super) round_trip: Option<u32>,
-    /// Its own to others, as it told.
+    /// The round-trip times to other nodes that the peer reported.
     pub(super) round_trips: BTreeMap<NodeId, u32>,
-    /// In so many messages the record is still to be sent.
+    /// The number of messages in which the record must still be gossiped.
     pub(super) sends: u32,
-    /// Up to which node it has been sent the records in turn.
+    /// The last node whose record was sent round-robin to this peer.
     pub(super) cursor: Option<NodeId>,
 }
 
-/// How closely it is looked at.
+/// The failure detection state of a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Watch {
-    /// By its heartbeats.
+    /// The peer is monitored by its heartbeats only.
     Calm,
-    /// One is overdue, or its host says that nobody listens: it and others are asked.
+    /// A heartbeat is overdue or a connection was refused. The peer is being probed directly and indirectly.
     Doubted { since: Time, absent: bool },
-    /// It is given time to refute.
+    /// The peer is suspected and has limited time to refute that.
     Suspected { since: Time },
 }
 
@@ -74,7 +74,8 @@ impl Member {
         Incarnation { node: self.record.node, run: self.record.claim.run }
     }
 
-    /// It lives: the silence begins anew, and with it the doubt. A suspicion stays until it is refuted.
+    /// Records a sign of life, which resets the silence timer and ends probing. A suspicion remains until it is
+    /// refuted.
     pub(super) fn alive(&mut self, now: Time) {
         self.last_sign = now;
         if let Watch::Doubted { .. } = self.watch {
@@ -82,12 +83,13 @@ impl Member {
         }
     }
 
-    /// Whether this node hears it, so that it need not believe others who do not.
+    /// Returns true if this node recently received a message from the peer itself, and can therefore ignore suspicions
+    /// from other nodes.
     pub(super) fn is_heard(&self, now: Time, options: &Options) -> bool {
         self.direct.is_some_and(|heard| now < heard + options.patience(&self.arrivals))
     }
 
-    /// When something follows from its silence.
+    /// Returns the time of the next state transition if the peer stays silent.
     pub(super) fn due(&self, options: &Options) -> Option<Time> {
         match (self.state(), self.watch) {
             (State::Alive, Watch::Doubted { since, .. }) => Some(since + options.probe()),
@@ -99,12 +101,12 @@ impl Member {
         }
     }
 
-    /// When it is to be asked again, out of turn.
+    /// Returns the time of the next probe, if the peer is being probed.
     pub(super) fn ask_at(&self, options: &Options) -> Option<Time> {
         (self.watch != Watch::Calm).then(|| self.asked + options.probe())
     }
 
-    /// One more measurement of the round trip, smoothed as by RFC 6298.
+    /// Adds a round-trip sample, smoothed as in RFC 6298.
     pub(super) fn measured(&mut self, sample: Duration) {
         let sample = u32::try_from(sample.as_micros()).unwrap_or(u32::MAX);
         self.round_trip = Some(match self.round_trip {
@@ -120,32 +122,32 @@ impl Watch {
     }
 }
 
-/// A node, for views and metrics.
+/// A snapshot of a node's state, for system views and metrics.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct View {
     /// The node.
     pub node: NodeId,
-    /// Its run.
+    /// The node's incarnation number.
     pub run: u32,
-    /// Where it listens.
+    /// The node's listen address.
     pub address: String,
-    /// What it is believed to be.
+    /// The node's state according to the failure detector.
     pub state: State,
-    /// For how long it had been up when it last told.
+    /// The uptime that the node last reported.
     pub uptime: Duration,
-    /// What it measures of itself.
+    /// The load statistics that the node last reported.
     pub told: Told,
-    /// How many of its runs ended without leaving.
+    /// The number of the node's incarnations that ended without leaving.
     pub crashes: u32,
-    /// Between this node and that, smoothed; nothing for this one.
+    /// The smoothed round-trip time from the local node, or `None` for the local node itself.
     pub round_trip: Option<Duration>,
-    /// Between that node and others, as it told.
+    /// The round-trip times to other nodes that the node reported.
     pub round_trips: BTreeMap<NodeId, Duration>,
-    /// Since the last sign of life.
+    /// The time since the last sign of life.
     pub silent: Duration,
-    /// Whether it is heard, and not only heard of.
+    /// True if the local node receives messages from the node directly.
     pub heard: bool,
-    /// How improbable the silence is, as −log10.
+    /// The suspicion level φ: −log10 of the probability of the current silence.
     pub phi: f64,
 }
 

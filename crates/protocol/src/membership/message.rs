@@ -1,59 +1,61 @@
-//! What nodes say to each other about nodes, and which of two claims holds.
+//! Membership messages and the ordering of claims.
 //!
-//! Invariant: [`Claim`]s are totally ordered and a node only ever goes over to a greater one, so the order, number and repetition of
-//! messages do not matter: nodes that have heard the same claims believe the same.
+//! Invariant: [`Claim`]s are totally ordered, and a node only ever replaces a claim with a greater one. The order and
+//! duplication of messages therefore do not matter: nodes that have received the same claims have the same state.
 
 use atoll_model::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// Updates in one message, at most.
+/// Maximum number of updates in one message.
 pub const UPDATES: usize = 16;
 
-/// Bytes of an address, at most: a name of the domain name system and a port.
+/// Maximum length of an address in bytes, which is enough for a DNS name and a port.
 pub const ADDRESS_BYTES: usize = 260;
 
-/// Where a node listens, as `host:port`.
+/// A node's listen address, as `host:port`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Address(pub String);
 
-/// What a node is believed to be.
+/// The state of a node according to the failure detector.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// It is heard, or others hear it.
+    /// The node is reachable directly or through other nodes.
     Alive,
-    /// It is not; if it lives it will say so.
+    /// The node is unreachable. If it is alive, it will refute the suspicion.
     Suspect,
-    /// It did not say so in time.
+    /// The node did not refute the suspicion in time.
     Down,
-    /// It has said goodbye, or was removed. This run of it never comes back.
+    /// The node left or was removed. This incarnation never returns.
     Left,
 }
 
-/// One claim about a node. The greater one holds: of a later run; else that this run has left; else the one with the
-/// later refutation; else the worse one (`run` and `refutation` together are SWIM's incarnation number: Das, Gupta, Motivala, *SWIM*, DSN 2002,
+/// A claim about the state of a node. The greater claim wins.
+///
+/// Claims are ordered by incarnation, then by whether the node has left, then by refutation count, then by severity.
+/// Together, `run` and `refutation` correspond to SWIM's incarnation number (Das, Gupta, Motivala, *SWIM*, DSN 2002,
 /// section 4.2).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Claim {
     // The derived order compares the fields in this order.
-    /// Which start of the node, counted durably by itself.
+    /// The incarnation number, which the node increments durably at each start.
     pub run: u32,
-    /// That run is over for good.
+    /// True if this incarnation has left permanently.
     pub left: bool,
-    /// How often this run has contradicted a claim; only itself counts it up.
+    /// The number of claims that this incarnation has refuted. Only the node itself increments it.
     pub refutation: u32,
-    /// What somebody takes it for.
+    /// The liveness that some node observed.
     pub seen: Seen,
 }
 
-/// What one node takes another for, as far as it can tell by listening.
+/// The liveness of a node as observed by another node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Seen {
-    // The derived order: the worse is the greater.
+    // In the derived order, a worse state is greater.
     /// See [`State::Alive`].
     Alive,
     /// See [`State::Suspect`].
@@ -63,12 +65,12 @@ pub enum Seen {
 }
 
 impl Claim {
-    /// What a node says of itself.
+    /// Returns a node's initial claim about itself.
     pub fn alive(run: u32) -> Claim {
         Claim { run, left: false, refutation: 0, seen: Seen::Alive }
     }
 
-    /// What it comes to.
+    /// Returns the state that the claim implies.
     pub fn state(&self) -> State {
         match self.seen {
             _ if self.left => State::Left,
@@ -78,168 +80,168 @@ impl Claim {
         }
     }
 
-    /// The same run, seen so.
+    /// Returns this claim with a different observed liveness.
     pub(super) fn seen(self, seen: Seen) -> Claim {
         Claim { seen, ..self }
     }
 }
 
-/// Who a node is, and what is claimed of it.
+/// A node's identity and the current claim about it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Record {
     /// The node.
     pub node: NodeId,
-    /// Where it listens.
+    /// The node's listen address.
     pub address: Address,
-    /// What is claimed.
+    /// The claim about the node's state.
     pub claim: Claim,
-    /// How many of its runs ended without leaving.
+    /// The number of the node's incarnations that ended without leaving.
     pub crashes: u32,
 }
 
-/// A record as part of a message of another node.
+/// A record that is gossiped in another node's message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Update {
     /// The record.
     pub record: Record,
-    /// The round trip between the sender and that node, smoothed, in microseconds.
+    /// The smoothed round-trip time between the sender and the record's node, in microseconds.
     pub round_trip: Option<u32>,
 }
 
-/// What a node measures of itself.
+/// The load statistics that a node reports about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Told {
-    /// How far behind what it has to apply is.
+    /// The node's lag in applying changes.
     pub lag: Duration,
-    /// The part of its capacity that is in use, in thousandths.
+    /// The node's load, in thousandths of its capacity.
     pub load: u16,
-    /// What it takes to apply one change durably.
+    /// The time to apply one change durably.
     pub apply: Duration,
 }
 
-/// The versions of messages that a node speaks.
+/// The range of message versions that a node supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Versions {
-    /// The one that it sends.
+    /// The version that the node sends.
     pub newest: u16,
-    /// The oldest that it understands.
+    /// The oldest version that the node accepts.
     pub oldest: u16,
 }
 
 impl Versions {
-    /// Whether each understands the other.
+    /// Returns true if each side accepts the other's version.
     pub fn fit(self, other: Versions) -> bool {
         self.newest >= other.oldest && other.newest >= self.oldest
     }
 }
 
-/// A message.
+/// A membership message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Message {
     /// The sender's cluster.
     pub cluster: ClusterId,
     /// The sender's versions.
     pub versions: Versions,
-    /// The sender, as it sees itself.
+    /// The sender's own record.
     pub from: Record,
-    /// What it says.
+    /// The payload.
     pub body: Body,
 }
 
-/// What a message says.
+/// The payload of a message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Body {
-    /// A heartbeat, to be answered with `Ack`.
+    /// A heartbeat. The receiver responds with `Ack`.
     Ping(Heartbeat),
-    /// The answer.
+    /// The response to a `Ping`.
     Ack(Heartbeat),
-    /// "I do not hear it: ping it for me."
+    /// A request to ping a node that the sender cannot reach.
     Probe {
-        /// Whom.
+        /// The node to ping.
         target: NodeId,
     },
-    /// "It has answered me."
+    /// A report that the target of a `Probe` responded.
     Vouch {
-        /// Who.
+        /// The node that responded.
         target: NodeId,
-        /// Which run of it.
+        /// The incarnation that responded.
         run: u32,
     },
-    /// "I do not talk to you."
+    /// A rejection of the receiver's message.
     Refused(Reason),
 }
 
-/// What pings and their answers carry.
+/// The content of a ping or an ack.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// For how long the sender has been up.
+    /// The sender's uptime.
     pub uptime: Duration,
-    /// What it measures of itself.
+    /// The sender's load statistics.
     pub told: Told,
-    /// Who wants to know whether this is answered, if not the sender.
+    /// For an indirect probe, the node that requested it.
     pub asked_by: Option<NodeId>,
-    /// At most [`UPDATES`].
+    /// Gossiped records, at most [`MAX_UPDATES`].
     pub gossip: Vec<Update>,
 }
 
-/// Why a node does not talk to another.
+/// The reason why a node rejects a peer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    /// They belong to different clusters.
-    #[error("cluster {theirs:016x} is not cluster {ours:016x}: the address belongs to another cluster")]
+    /// The nodes belong to different clusters.
+    #[error("cluster ID {theirs:016x} does not match {ours:016x}: the address belongs to another cluster")]
     Cluster {
-        /// Of who refuses.
+        /// The cluster of the rejecting node.
         ours: u64,
-        /// Of who is refused.
+        /// The cluster of the rejected node.
         theirs: u64,
     },
-    /// Neither understands the other.
+    /// The nodes have incompatible message versions.
     #[error(
-        "messages of version {} are not understood by a node that speaks {} to {}: upgrade one version at a time",
+        "message version {} is not supported by a node with versions {} to {}: upgrade one version at a time",
         theirs.newest, ours.oldest, ours.newest
     )]
     Version {
-        /// Of who refuses.
+        /// The versions of the rejecting node.
         ours: Versions,
-        /// Of who is refused.
+        /// The versions of the rejected node.
         theirs: Versions,
     },
-    /// Another node has this id.
-    #[error("node id {node} belongs to the node at {}: give each node an id of its own", address.0)]
+    /// Another node has the same ID.
+    #[error("node ID {node} is already used by the node at {}: node IDs must be unique", address.0)]
     SameId {
-        /// The id.
+        /// The duplicate ID.
         node: NodeId,
-        /// Who has it.
+        /// The address of the node that has the ID.
         address: Address,
     },
-    /// A later run of the node is known.
-    #[error("run {run} of node {node} is known: this is an older one, or its data directory was put back from a copy")]
+    /// A later incarnation of the node exists.
+    #[error("superseded by incarnation {run} of node {node}: the process is outdated or was restored from a backup")]
     Superseded {
         /// The node.
         node: NodeId,
-        /// Its later run.
+        /// The later incarnation.
         run: u32,
     },
-    /// This run has left, or was removed.
-    #[error("run {run} of node {node} has left the cluster: restart it to join again")]
+    /// This incarnation has left or was removed.
+    #[error("incarnation {run} of node {node} has left the cluster: restart the node to rejoin")]
     Left {
         /// The node.
         node: NodeId,
-        /// The run.
+        /// The incarnation that left.
         run: u32,
     },
-    /// There is no room.
-    #[error("the cluster has as many nodes as it can ({most}), those that have left included")]
+    /// The cluster has the maximum number of nodes.
+    #[error("cluster has reached the maximum number of nodes ({most}), including nodes that have left")]
     Full {
-        /// The bound.
+        /// The maximum number of nodes.
         most: usize,
     },
-    /// It does not keep to the bounds.
-    #[error("an address of {bytes} bytes; at most {ADDRESS_BYTES} are taken")]
+    /// The sender's address is too long.
+    #[error("address is too long ({bytes} bytes, maximum {ADDRESS_BYTES})")]
     Address {
-        /// How long it is.
+        /// The length of the address.
         bytes: usize,
     },
 }
@@ -262,7 +264,7 @@ impl fmt::Display for State {
 }
 
 impl fmt::Display for Claim {
-    /// `alive 3.1`: what, of which run, after how many refutations.
+    /// Writes `alive 3.1`: the state, the incarnation and the refutation count.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}.{}", self.state(), self.run, self.refutation)
     }

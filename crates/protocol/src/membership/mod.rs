@@ -1,20 +1,25 @@
-//! Which nodes there are, and which of them live: heartbeats from each to each, and gossip.
+//! Cluster membership and failure detection, based on all-to-all heartbeats and gossip.
 //!
-//! * A node is doubted when its heartbeats are overdue (the phi-accrual failure detector, `arrivals.rs`). It is pinged out of turn then, and others are asked to do so, so that
-//!   a path which is cut between two nodes, or in one direction, makes nobody dead (SWIM: Das, Gupta, Motivala, *SWIM: Scalable Weakly-consistent Infection-style
-//!   Process Group Membership Protocol*, DSN 2002). Only when nobody reaches it is it suspected, and told so; only when it does not
-//!   refute is it down. `options.rs` has the times.
-//! * Claims travel with heartbeats (`gossip.rs`). Of two about a node the greater holds ([`Claim`]). A node that hears another does not
-//!   go over to "suspect" or "down" because somebody says so; it lets the accused know, whose refutation is greater.
-//! * A node that restarts has a later run, which is greater than anything said of earlier ones. A run that has left is left for ever.
-//! * A node that was not awake itself ([`Effect::Paused`]) draws no conclusions from having heard nothing: all silences begin anew.
-//! * Nodes that are down are still sent heartbeats, so that two halves of a cluster find together again.
+//! * When a node's heartbeats are overdue (the phi-accrual failure detector in `arrivals.rs`), it is probed directly
+//!   and through other nodes. A broken or one-way link between two nodes therefore does not mark either as down (SWIM:
+//!   Das, Gupta, Motivala, *SWIM: Scalable Weakly-consistent Infection-style Process Group Membership Protocol*, DSN
+//!   2002). If no probe succeeds, the node is suspected and notified. If it does not refute the suspicion, it is marked
+//!   down. `options.rs` defines the timing.
+//! * Claims are piggybacked on heartbeats (`gossip.rs`). Of two claims about a node, the greater one wins ([`Claim`]).
+//!   A node that still receives a peer's messages does not accept a "suspect" or "down" claim about it. It forwards the
+//!   claim to that peer, whose refutation is a greater claim.
+//! * A restarted node has a later incarnation, which supersedes all claims about earlier ones. An incarnation that has
+//!   left never returns.
+//! * A node that was itself paused ([`Effect::Paused`]) draws no conclusions from missed heartbeats, and restarts all
+//!   its timers.
+//! * Heartbeats are still sent to nodes that are down, so that the cluster reunites after a partition.
 //!
-//! Heartbeats go from each node to each, so the messages of a cluster grow with the square of its nodes: this is meant for hundreds,
-//! and takes [`MEMBERS`]. What a node is to be trusted with never follows from this module: being taken for alive or down changes
-//! who is asked first, and epochs decide the rest ([`crate::election`]).
+//! The number of messages grows quadratically with the number of nodes. The design targets hundreds of nodes, and the
+//! limit is [`MAX_MEMBERS`]. Safety never depends on this module: liveness affects only which node is contacted first,
+//! and epochs protect everything else ([`crate::election`]).
 //!
-//! Invariant: what is believed of a node only moves to greater claims; nobody but the node itself counts its refutations and runs up.
+//! Invariant: the claim stored for a node only increases. Only the node itself increments its refutation counter and
+//! incarnation number.
 
 mod arrivals;
 mod gossip;
@@ -39,55 +44,56 @@ use member::{Member, Watch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Nodes that are known, at most, those that have left included.
+/// Maximum number of tracked nodes, including those that have left.
 pub const MEMBERS: usize = 1000;
 
-/// Addresses to join by, at most; and refusals that are remembered.
+/// Maximum number of seed addresses, and of recorded rejections.
 const SEEDS: usize = 64;
 
-/// How often goodbye is said.
+/// Maximum number of times that a node announces that it is leaving.
 const GOODBYES: u32 = 3;
 
-/// What the machine hears.
+/// An event for the state machine.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Input {
     /// Time has passed.
     Tick,
-    /// A message has come.
+    /// A message was received.
     Received(Message),
-    /// Find the cluster by these addresses, and keep trying.
+    /// Join the cluster through these seed addresses, retrying indefinitely.
     Join(Vec<Address>),
-    /// This run of this node leaves the cluster for good.
+    /// This incarnation leaves the cluster permanently.
     Leave,
-    /// An operator says that this run of a node, as it is known now, will not come back.
+    /// An operator removes the node's current incarnation permanently.
     Remove(NodeId),
-    /// The node's host answers that nobody listens at its address ("connection refused"): the process is gone, or the way to it goes through somebody
-    /// who says so.
+    /// A connection to the node was refused. Either the process has exited, or an intermediary such as a proxy refused
+    /// the connection.
     Absent(NodeId),
-    /// A request to the node and its answer took so long. Time as this machine counts it is too coarse for that.
+    /// A measured round-trip time to the node. The driver measures it because the state machine's clock is too coarse.
     RoundTrip(NodeId, Duration),
-    /// What this node measures of itself, for its heartbeats.
+    /// New load statistics of this node, to be sent with its heartbeats.
     Tell(Told),
 }
 
-/// What it wants done.
+/// An action that the driver must execute.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Send it, without waiting, and without repeating it if that fails.
+    /// Send the message without waiting for it or retrying it.
     Send(Address, Message),
-    /// Another thing is believed of a node than before, or of another run.
+    /// The state or the incarnation of a node has changed.
     Changed(Incarnation, State),
-    /// Somebody is not talked to, and has been told why.
+    /// This node rejected a peer's message for the given reason.
     Refuse(NodeId, Address, Reason),
-    /// Somebody does not talk to this node.
+    /// A peer rejected this node's message.
     RefusedBy(NodeId, Address, Reason),
-    /// This node was not awake for so long beyond what it had asked for.
+    /// This node woke up later than scheduled by the given duration.
     Paused(Duration),
-    /// This run is no member any more, and this is the last that comes from it: it has left, was removed, or a later run took its place.
+    /// This incarnation is no longer a member: it left, was removed or was superseded by a later one. This is the last
+    /// effect.
     Over,
 }
 
-/// One node's view of all.
+/// One node's membership state machine.
 #[derive(Debug)]
 pub struct Membership {
     options: Options,
@@ -101,9 +107,9 @@ pub struct Membership {
     seeds: BTreeSet<Address>,
     last_round: Time,
     next_round: Time,
-    /// Counts, so that not always the same nodes are asked for help.
+    /// Round-robin position for choosing the nodes that send indirect probes.
     turn: usize,
-    /// What was last reported, by address, to report it once.
+    /// The last reported rejection for each address, so that each is reported only once.
     refused: BTreeMap<Address, Reason>,
     refused_by: BTreeMap<Address, Reason>,
 }
@@ -111,10 +117,10 @@ pub struct Membership {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Phase {
     Up,
-    /// Who has yet to acknowledge that this node has left.
+    /// Waiting for peers to acknowledge that this node has left.
     Leaving {
         waiting: BTreeSet<NodeId>,
-        /// How often it is still to be said.
+        /// The number of announcements that remain to be sent.
         goodbyes: u32,
         again: Time,
     },
@@ -122,8 +128,9 @@ enum Phase {
 }
 
 impl Membership {
-    /// Begins one run of a node, alone. Its number is greater than that of every run before, which is durable before this is called.
-    /// `crashes` is how many of those are known to have ended without leaving, as far as this node remembers.
+    /// Starts an incarnation of a node, with no peers. The incarnation number must be greater than all earlier ones and
+    /// already durable. `crashes` is the number of earlier incarnations that are locally known to have ended without
+    /// leaving.
     pub fn begin(
         now: Time,
         options: Options,
@@ -151,7 +158,7 @@ impl Membership {
         }
     }
 
-    /// Takes an input.
+    /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         if self.phase == Phase::Over {
@@ -180,7 +187,7 @@ impl Membership {
         out
     }
 
-    /// All nodes: this one first, and those included that have left.
+    /// Returns all nodes, starting with this one and including those that have left.
     pub fn nodes(&self, now: Time) -> impl Iterator<Item = View> {
         let others = self.members.values().map(move |member| member.view(now, &self.options));
         std::iter::once(self.view_of_me(now)).chain(others)
@@ -205,12 +212,12 @@ impl Membership {
         }
     }
 
-    /// This node as others see it.
+    /// Returns this node's record as it is sent to peers.
     pub fn me(&self) -> &Record {
         &self.me
     }
 
-    /// What is believed of a node, and of which run.
+    /// Returns the current claim about a node.
     pub fn claim(&self, node: NodeId) -> Option<Claim> {
         if node == self.me.node {
             return Some(self.me.claim);
@@ -218,12 +225,12 @@ impl Membership {
         self.members.get(&node).map(|member| member.record.claim)
     }
 
-    /// Where a node listens.
+    /// Returns the address of a node.
     pub fn address(&self, node: NodeId) -> Option<&Address> {
         self.members.get(&node).map(|member| &member.record.address)
     }
 
-    /// Which node listens at an address. One that has left does not.
+    /// Returns the node with the given address, ignoring nodes that have left.
     pub fn node_at(&self, address: &Address) -> Option<NodeId> {
         let listens = |member: &&Member| member.record.address == *address && member.state() != State::Left;
         self.members.values().find(listens).map(|member| member.record.node)
@@ -254,13 +261,13 @@ impl Membership {
         out.push(Effect::Over);
     }
 
-    // What others say.
+    // Incoming messages.
 
     fn received(&mut self, now: Time, message: Message, out: &mut Vec<Effect>) {
         let Message { from, body, .. } = &message;
         let (node, address) = (from.node, from.address.clone());
         if message.cluster == self.cluster && self.is_me(from) {
-            // One of the addresses to join by leads here by another name, as it does where all nodes are given the same ones.
+            // A seed address is an alias of this node. This happens when all nodes have the same seed list.
             return;
         }
         if let Body::Refused(reason) = body {
@@ -295,7 +302,8 @@ impl Membership {
             }
             Body::Ack(heartbeat) => {
                 let asked_by = heartbeat.asked_by;
-                // Who has heard the goodbye says so, as all are told what is said of them; other answers are to earlier pings.
+                // A peer that received the leave announcement echoes it, because gossip includes such claims about the
+                // receiver. Other acks respond to earlier pings.
                 let knows = heartbeat.gossip.iter().take(UPDATES).any(|update| self.is_goodbye(&update.record));
                 self.heartbeat_from(now, node, heartbeat, out);
                 if self.phase == Phase::Over {
@@ -324,12 +332,12 @@ impl Membership {
         (from.node, from.claim.run, &from.address) == (self.me.node, self.me.claim.run, &self.me.address)
     }
 
-    /// Whether it says that this run has left.
+    /// Returns true if the record states that this incarnation has left.
     fn is_goodbye(&self, record: &Record) -> bool {
         (record.node, record.claim.run, record.claim.left) == (self.me.node, self.me.claim.run, true)
     }
 
-    /// Why the sender is not talked to.
+    /// Returns the reason to reject the message, if there is one.
     fn objection(&self, message: &Message) -> Option<Reason> {
         let Message { cluster, versions, from, .. } = message;
         let (node, run) = (from.node, from.claim.run);
@@ -363,7 +371,7 @@ impl Membership {
 
     fn refuse(&mut self, node: NodeId, mut address: Address, reason: Reason, out: &mut Vec<Effect>) {
         if matches!(reason, Reason::Address { .. }) {
-            // Nobody can be told there; what is left of it is for the log.
+            // The address is unusable, so send no response. Truncate it for the log.
             address.0 = address.0.chars().take(ADDRESS_BYTES / 4).collect();
         } else {
             self.send(address.clone(), Body::Refused(reason.clone()), out);
@@ -375,7 +383,7 @@ impl Membership {
 
     fn refused_by(&mut self, node: NodeId, address: Address, reason: Reason, is_ours: bool, out: &mut Vec<Effect>) {
         let me = (self.me.node, self.me.claim.run);
-        // What is meant for an earlier run may come to this one, which listens at the same address.
+        // This incarnation may receive a rejection meant for an earlier one at the same address.
         let ends = match reason {
             Reason::Superseded { node, run } if node != me.0 || run <= me.1 => return,
             Reason::Left { node, run } if (node, run) != me || self.me.claim.left => return,
@@ -390,7 +398,7 @@ impl Membership {
         }
     }
 
-    /// What a heartbeat carries.
+    /// Processes the gossip and statistics in a heartbeat.
     fn heartbeat_from(&mut self, now: Time, from: NodeId, heartbeat: Heartbeat, out: &mut Vec<Effect>) {
         let gossip = heartbeat.gossip.into_iter().take(UPDATES);
         for Update { record, round_trip } in gossip {
@@ -410,7 +418,7 @@ impl Membership {
         }
     }
 
-    /// The answer to a ping for somebody else.
+    /// Forwards the ack of an indirect probe to the node that requested the probe.
     fn vouch(&mut self, target: NodeId, asked_by: Option<NodeId>, out: &mut Vec<Effect>) {
         let run = self.members.get(&target).map(|member| member.record.claim.run);
         let asker = asked_by.and_then(|node| self.members.get(&node)).map(|member| member.record.address.clone());
@@ -452,7 +460,7 @@ impl Membership {
         }
     }
 
-    /// A run that was not known: nothing that is known of an earlier one is true of it.
+    /// Adds a new incarnation, discarding all state of any earlier one.
     fn admit(&mut self, now: Time, record: Record, out: &mut Vec<Effect>) {
         let mut member = Member::new(now, record, &self.options);
         member.sends = gossip::sends(self.members.len() + 1);
@@ -460,7 +468,7 @@ impl Membership {
         self.members.insert(member.record.node, member);
     }
 
-    /// Goes over to a greater claim about the same run.
+    /// Adopts a greater claim about the same incarnation.
     fn believe(&mut self, now: Time, node: NodeId, claim: Claim, out: &mut Vec<Effect>) {
         let sends = gossip::sends(self.members.len());
         let Some(member) = self.members.get_mut(&node) else { return };
@@ -469,7 +477,7 @@ impl Membership {
         member.sends = sends;
         member.watch = Watch::of(after, now);
         if after == State::Alive {
-            // To refute, it must have been alive a moment ago.
+            // A refutation shows that the node was alive very recently.
             member.last_sign = now;
         }
         if before != after {
@@ -477,7 +485,7 @@ impl Membership {
         }
     }
 
-    /// Lets a node that is heard know what is said of it.
+    /// Forwards a suspicion to the suspected node, which is still reachable from here, so that it can refute it.
     fn warn(&mut self, now: Time, accused: Record, out: &mut Vec<Effect>) {
         let (node, probe) = (accused.node, self.options.probe());
         let Some(member) = self.members.get_mut(&node) else { return };
@@ -492,7 +500,7 @@ impl Membership {
         self.send(address, Body::Ping(heartbeat), out);
     }
 
-    /// Something is said of this node.
+    /// Handles a claim about this node.
     fn accused(&mut self, now: Time, record: &Record, out: &mut Vec<Effect>) {
         let Claim { run, left, refutation, seen } = record.claim;
         let mine = self.me.claim;
@@ -539,7 +547,7 @@ impl Membership {
     }
 }
 
-/// Whether this is news; it is remembered then.
+/// Records a rejection. Returns true if it has not been reported yet.
 fn remember(reported: &mut BTreeMap<Address, Reason>, address: &Address, reason: &Reason) -> bool {
     if reported.get(address) == Some(reason) {
         return false;

@@ -1,51 +1,52 @@
-//! How often nodes are heard, and how long they may be silent.
+//! The heartbeat interval and the timeouts of the failure detector.
 //!
 //! ```text
-//! last sign      φ reaches the threshold         nobody vouches                  no refutation
-//!  of life ─────────────────────────────► doubted ──────────────► suspect ───────────────────► down
+//! last sign      φ reaches the threshold         no probe succeeds               no refutation
+//!  of life ─────────────────────────────► probing ──────────────► suspect ───────────────────► down
 //!    │◄─── at most timeout·2/3 − interval/5 ──►│◄── interval/5 ──►│◄── at least timeout/3 ──►│
 //!    │◄────────────────────────────────────── timeout ─────────────────────────────────────►│
 //! ```
 //!
-//! If it is suspected because others say so, the time to refute counts from when that was heard, and so may end later.
+//! If a suspicion arrives by gossip, the refutation period starts when it is received, and may therefore end later.
 
 use super::arrivals::{Arrivals, deviations};
 use super::message::Versions;
 use std::time::Duration;
 
-/// How often, how long, and how many.
+/// Settings of the membership protocol.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Options {
     interval: Duration,
     timeout: Duration,
     deviations: f64,
-    /// Others that are asked to ping a node which is not heard.
+    /// The number of peers that are asked to ping an unresponsive node.
     pub helpers: usize,
-    /// The versions of messages spoken.
+    /// The supported message versions.
     pub versions: Versions,
 }
 
-/// Settings that cannot work.
+/// The error for invalid membership settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadOptions {
-    /// Heartbeats would be all that the nodes do.
-    #[error("a heartbeat interval of {0:?} is too short: at least 10 ms")]
+    /// The interval is so short that heartbeats would overload the nodes.
+    #[error("heartbeat interval ({0:?}) must be at least 10 ms")]
     Interval(Duration),
-    /// One lost heartbeat would be enough.
-    #[error("a heartbeat time-out of {timeout:?} is too short for an interval of {interval:?}: at least twice as long")]
+    /// The timeout is so short that one lost heartbeat would mark a node as down.
+    #[error("heartbeat timeout ({timeout:?}) must be at least twice the heartbeat interval ({interval:?})")]
     Timeout {
-        /// The interval.
+        /// The heartbeat interval.
         interval: Duration,
-        /// The time-out.
+        /// The heartbeat timeout.
         timeout: Duration,
     },
 }
 
 impl Options {
-    /// A heartbeat to every node at this interval; a node that is silent for as long as the time-out is down.
+    /// Creates settings that send a heartbeat to every node each `interval`, and mark a node as down after it is silent
+    /// for `timeout`.
     ///
     /// # Errors
-    /// The time-out must be twice the interval, and that 10 ms, at least.
+    /// Fails if the interval is less than 10 ms or the timeout is less than twice the interval.
     pub fn new(interval: Duration, timeout: Duration) -> Result<Options, BadOptions> {
         if interval < Duration::from_millis(10) {
             return Err(BadOptions::Interval(interval));
@@ -57,54 +58,58 @@ impl Options {
         Ok(Options { interval, timeout, deviations: deviations(THRESHOLD), helpers: 3, versions })
     }
 
-    /// With another threshold of φ than 8: lower is quicker to ask others, and to suspect.
+    /// Sets the φ threshold, which defaults to 8. With a lower threshold, nodes are probed and suspected sooner.
     #[must_use]
     pub fn with_threshold(self, phi: f64) -> Options {
         Options { deviations: deviations(phi), ..self }
     }
 
-    /// Between two heartbeats.
+    /// Returns the interval between heartbeats.
     pub fn interval(&self) -> Duration {
         self.interval
     }
 
-    /// Without a sign of life for so long, a node is down.
+    /// Returns the silence after which a node is marked as down.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Once messages arrive again, all of so many nodes believe the same of each within this time: whoever missed the news hears them in turn
-    /// (the second term), silence begun at the last of these takes its time (the first), and another suspicion may begin at its end.
+    /// Returns the maximum time until all `nodes` agree on each other's state once the network is working again.
+    ///
+    /// The bound allows for round-robin gossip to reach nodes that missed a change, for a full timeout that starts with
+    /// the last such message, and for one more suspicion after it.
     pub fn agreement(&self, nodes: usize) -> Duration {
         let turns = nodes.div_ceil(super::TURN) as u32;
         self.timeout + self.suspicion() + self.probe() * 2 + self.interval * (turns + 2)
     }
 
-    /// How long an answer is waited for, also one by way of another node; and how late this node may be before it takes itself to have been paused.
+    /// Returns the timeout of a direct or indirect probe. A node that wakes up later than scheduled by more than this
+    /// considers itself to have been paused.
     pub(super) fn probe(&self) -> Duration {
         self.interval / 5
     }
 
-    /// How long a suspected node has to refute, at least.
+    /// Returns the minimum time that a suspected node has to refute the suspicion.
     pub(super) fn suspicion(&self) -> Duration {
         self.timeout / 3
     }
 
-    /// The silence after which a node is doubted.
+    /// Returns the silence after which a node is probed.
     pub(super) fn patience(&self, arrivals: &Arrivals) -> Duration {
         let most = self.timeout - self.suspicion() - self.probe();
         arrivals.overdue_after(self.deviations).min(most)
     }
 }
 
-/// A gap that is this improbable (10⁻⁸) is taken for silence.
+/// The default φ threshold. A heartbeat is overdue when the probability of the gap falls to 10⁻⁸.
 const THRESHOLD: f64 = 8.0;
 
 impl Default for Options {
-    /// Every 5 s, and down after 15 s. That a process was killed is known sooner, as its host refuses connections ([`super::Input::Absent`]).
+    /// Uses an interval of 5 s and a timeout of 15 s. A killed process is detected sooner, because its host refuses
+    /// connections ([`super::Input::ConnectionRefused`]).
     fn default() -> Self {
         let (interval, timeout) = (Duration::from_secs(5), Duration::from_secs(15));
-        Options::new(interval, timeout).expect("the time-out is three times the interval")
+        Options::new(interval, timeout).expect("the default timeout is three times the interval")
     }
 }
 

@@ -1,4 +1,4 @@
-//! Effects as people read them.
+//! Human-readable text for effects.
 
 use super::Effect;
 use std::fmt;

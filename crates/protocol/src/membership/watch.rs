@@ -1,4 +1,4 @@
-//! What follows from time, and from silence.
+//! Timers of the membership protocol: heartbeat rounds, probes and failure detection.
 
 use super::member::{Member, Watch};
 use super::message::{Address, Body, Claim, Seen, State};
@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl Membership {
-    /// When [`super::Input::Tick`] is due. To be late by more than a fifth of the interval counts as having been paused.
+    /// Returns the time at which the driver must send [`super::Input::Tick`]. A delay of more than a fifth of the
+    /// interval counts as a pause.
     pub fn wake_at(&self) -> Option<Time> {
         match &self.phase {
             Phase::Over => None,
@@ -22,7 +23,8 @@ impl Membership {
         }
     }
 
-    /// Whether this node has been awake. If not, nothing follows from what it did not hear.
+    /// Advances the clock and returns the current time. If this node was paused, resets all timers so that missed
+    /// heartbeats are not held against its peers.
     pub(super) fn awake(&mut self, now: Time, out: &mut Vec<Effect>) -> Time {
         let now = now.max(self.now);
         self.now = now;
@@ -70,13 +72,14 @@ impl Membership {
         }
     }
 
-    /// A heartbeat to everybody.
+    /// Sends a heartbeat to every member and to every seed that is not a member.
     pub(super) fn round(&mut self, now: Time, out: &mut Vec<Effect>) {
         let nodes: Vec<NodeId> = self.members.keys().copied().collect();
         for node in nodes {
             self.ping(now, node, None, out);
         }
-        // At the address of a node that has left another run of it may listen, which nobody has told of this cluster.
+        // A new incarnation that has not discovered this cluster may be listening at the address of a node that has
+        // left.
         let known: BTreeSet<&Address> = self
             .members
             .values()
@@ -106,12 +109,13 @@ impl Membership {
         }
     }
 
-    /// There is something that all should hear soon. Rounds out of turn are bounded, whatever others say and however often.
+    /// Moves the next heartbeat round forward to spread a change quickly. Extra rounds are rate-limited, regardless of
+    /// the messages that peers send.
     pub(super) fn hurry(&mut self, now: Time) {
         self.next_round = self.next_round.min(now.max(self.last_round + self.options.probe()));
     }
 
-    /// Believes what this node has found out itself.
+    /// Adopts a claim that results from this node's own observation, and spreads it quickly.
     fn find(&mut self, now: Time, node: NodeId, claim: Claim, out: &mut Vec<Effect>) {
         self.believe(now, node, claim, out);
         self.hurry(now);
@@ -127,7 +131,8 @@ impl Membership {
         }
     }
 
-    /// Its host says that nobody listens. That is not believed without asking others, as something may stand between.
+    /// Handles a refused connection. The node is probed through other nodes first, because an intermediary may have
+    /// caused the refusal.
     pub(super) fn absent(&mut self, now: Time, node: NodeId, out: &mut Vec<Effect>) {
         let Some(member) = self.members.get_mut(&node) else { return };
         match member.watch {
@@ -138,7 +143,7 @@ impl Membership {
         }
     }
 
-    /// Asks the node itself whether it lives, and others to ask it.
+    /// Pings the node directly and asks other nodes to ping it.
     fn ask(&mut self, now: Time, node: NodeId, out: &mut Vec<Effect>) {
         if let Some(member) = self.members.get_mut(&node) {
             member.asked = now;

@@ -1,11 +1,11 @@
-//! The client of the timestamp servers at one node: draws timestamps for whoever waits for one.
+//! The timestamp client of one node, which obtains timestamps from the servers for local waiters.
 //!
-//! A request begins a session of its own, up to [`Options::sessions`] at a time. Those that come while so many are under way wait, and share
-//! the next. A request that no server answered in time is repeated; a waiter that has got nothing when
-//! [`Options::timeout`] has passed is told so, and may ask again: nothing is lost by values that nobody takes.
+//! Each waiter starts its own session, up to [`Options::max_sessions`] concurrent sessions. Further waiters queue and
+//! share the next session. A request that gets no response in time is resent. A waiter that has no timestamp after
+//! [`Options::timeout`] gets an error and may retry. Unused values do no harm.
 //!
-//! Invariant: a session's waiters all came before its first request was sent, and a reply counts in its own session only (the
-//! proof at the head of [`crate::timestamp`] rests on both).
+//! Invariant: all waiters of a session arrived before its first request was sent, and a reply counts only in its own
+//! session. The proof in [`crate::timestamp`] depends on both.
 
 use super::session::{Candidate, Send, Session, Waiter};
 use super::{Reply, Request, ServerId, Servers, SessionId};
@@ -17,20 +17,20 @@ use std::fmt;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-/// How long a client waits, and for how many.
+/// Timeouts and limits of a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// For a timestamp.
+    /// Timeout for obtaining a timestamp.
     pub timeout: Duration,
-    /// For the answer to one request.
+    /// Timeout for the response to one request.
     pub answer: Duration,
-    /// Before a request is repeated.
+    /// Backoff before a request is resent.
     pub retry: Backoff,
-    /// Sessions at a time. At least one is taken, as without nobody would be served.
+    /// Maximum number of concurrent sessions. 0 is treated as 1.
     pub sessions: usize,
-    /// Waiters that share a session, at most.
+    /// Maximum number of waiters that share a session.
     pub shared: NonZeroU16,
-    /// Waiters, at most. Those beyond are refused. At least one is taken.
+    /// Maximum number of waiters. Further requests are rejected. 0 is treated as 1.
     pub waiters: usize,
 }
 
@@ -39,7 +39,7 @@ impl Default for Options {
         Options {
             timeout: Duration::from_secs(5),
             answer: Duration::from_millis(100),
-            // A request is small, and others wait behind its session.
+            // Retry quickly, because requests are small and other waiters queue behind the session.
             retry: Backoff { first: Duration::from_millis(20), most: Duration::from_millis(200) },
             sessions: 4,
             shared: NonZeroU16::MAX,
@@ -48,60 +48,60 @@ impl Default for Options {
     }
 }
 
-/// One request for a timestamp. Never used twice.
+/// The unique ID of one request for a timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct WaiterId(pub u64);
 
-/// What a client hears. What does not fit its state, such as the second copy of a reply, does no harm.
+/// An event for the client. An input that does not apply to the current state, such as a duplicate reply, is harmless.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Input {
-    /// Somebody wants a timestamp.
+    /// A waiter requests a timestamp.
     Ask(WaiterId),
-    /// Somebody wants it no more.
+    /// A waiter cancels its request.
     Leave(WaiterId),
-    /// A server has answered.
+    /// A server replied.
     Reply(Reply),
-    /// No answer will come to the last request to this server in this session: the connection failed.
+    /// The connection failed, so the session's last request to this server will get no reply.
     Lost(ServerId, SessionId),
     /// Time has passed.
     Tick,
 }
 
-/// What it wants done.
+/// An action that the driver must execute.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Send the request: `Reply`, `Lost`, or silence. The server may be this node's own.
+    /// Send the request to a server, which may be on this node. Responses: `Reply`, `Lost` or none.
     Send(ServerId, Request),
-    /// Tell the waiter.
+    /// Return the result to the waiter.
     Answer(WaiterId, Result<Timestamp>),
 }
 
-/// A client.
+/// The state machine of a timestamp client.
 #[derive(Debug)]
 pub struct Client {
     me: Incarnation,
     servers: Servers,
     options: Options,
-    /// The largest reply of each server, whatever the session.
+    /// The largest reply from each server in any session.
     cache: Vec<u64>,
-    /// Counts sessions.
+    /// The number of sessions started so far.
     begun: u64,
     sessions: Vec<Session>,
-    /// For the next session, in the order in which they came, which is that of their ends.
+    /// The waiters for the next session in arrival order, which is also deadline order.
     queue: VecDeque<Waiter>,
-    /// In the queue and in sessions.
+    /// The total number of waiters in the queue and in sessions.
     waiting: usize,
 }
 
 impl Client {
-    /// Begins, for one run of a node.
+    /// Creates the client for one incarnation of a node.
     pub fn new(me: Incarnation, servers: Servers, options: Options) -> Client {
         let options = Options { sessions: options.sessions.max(1), waiters: options.waiters.max(1), ..options };
         let (cache, queue) = (vec![0; servers.number()], VecDeque::new());
         Client { me, servers, options, cache, begun: 0, sessions: vec![], queue, waiting: 0 }
     }
 
-    /// Takes an input.
+    /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         match input {
@@ -124,13 +124,13 @@ impl Client {
         out
     }
 
-    /// When [`Input::Tick`] is due, at the latest.
+    /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
         let repeats = self.sessions.iter().filter_map(Session::repeats_at);
         repeats.chain(self.fails_at()).min()
     }
 
-    /// When the next waiter has waited for too long.
+    /// Returns the earliest deadline of any waiter.
     fn fails_at(&self) -> Option<Time> {
         let first = self.queue.front().map(|waiter| waiter.fails_at);
         self.sessions.iter().filter_map(Session::fails_at).chain(first).min()
@@ -138,8 +138,8 @@ impl Client {
 
     fn ask(&mut self, now: Time, id: WaiterId, out: &mut Vec<Effect>) {
         if self.waiting >= self.options.waiters {
-            let message = format!("{} requests for timestamps are waiting already", self.waiting);
-            let error = Error::new(ErrorKind::ProgramLimit, message).hint("Try again when there is less load.");
+            let message = format!("too many pending timestamp requests ({})", self.waiting);
+            let error = Error::new(ErrorKind::ProgramLimit, message).hint("Retry when the load is lower.");
             return out.push(Effect::Answer(id, Err(error)));
         }
         self.waiting += 1;
@@ -147,7 +147,7 @@ impl Client {
     }
 
     fn replied(&mut self, now: Time, reply: Reply, out: &mut Vec<Effect>) {
-        // What another run has asked for, or what no server says, is left alone.
+        // Ignore replies for another incarnation and replies with an impossible clock value.
         let ours = reply.session.client == self.me && reply.clock <= self.servers.last_clock();
         let Some(cached) = self.cache.get_mut(usize::from(reply.server.0)).filter(|_| ours) else { return };
         *cached = reply.clock.max(*cached);
@@ -157,7 +157,7 @@ impl Client {
         self.advance(now, out);
     }
 
-    /// Ends the sessions that can end, and has servers catch up for the others.
+    /// Completes the sessions that can complete. For the others, advances the servers that are behind the candidate.
     fn advance(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Client { servers, options, cache, waiting, .. } = self;
         self.sessions.retain_mut(|session| {
@@ -182,7 +182,7 @@ impl Client {
         }
     }
 
-    /// Takes waiters away, and sessions that nobody waits for.
+    /// Removes the matching waiters, and any sessions that are left without waiters.
     fn remove(&mut self, which: impl Fn(&Waiter) -> bool) -> Vec<WaiterId> {
         let mut gone: Vec<WaiterId> = self.sessions.iter_mut().flat_map(|session| session.remove(&which)).collect();
         self.sessions.retain(|session| !session.is_idle());
@@ -208,17 +208,19 @@ impl Client {
     fn unavailable(&self) -> Error {
         let silent = self.sessions.first().map_or(0, |session| session.silent().count());
         let (quorum, number, timeout) = (self.servers.quorum(), self.servers.number(), self.options.timeout);
-        let mut message =
-            format!("no timestamp within {timeout:?}: {quorum} of {number} timestamp servers have to answer");
+        let mut message = format!(
+            "could not obtain a timestamp within {timeout:?}: {quorum} of {number} timestamp servers must respond"
+        );
         if silent > 0 {
-            message.push_str(&format!(", and nothing came from {silent} of them"));
+            message.push_str(&format!(", but {silent} did not"));
         }
         Error::new(ErrorKind::SiteUnavailable, message)
-            .hint("See whether these servers' nodes are up and can be reached.")
+            .hint("Check that the nodes of the timestamp servers are running and reachable.")
     }
 }
 
-/// Whether so many servers are known to be at the candidate, or beyond, that no later session can draw a lower value.
+/// Returns true if a quorum of servers is known to be at or above the candidate, so that no later session can get a
+/// lower value.
 fn is_covered(candidate: Candidate, cache: &[u64], quorum: usize) -> bool {
     cache.iter().filter(|cached| **cached >= candidate.clock).count() >= quorum
 }

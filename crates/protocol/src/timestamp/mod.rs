@@ -1,50 +1,60 @@
-//! Timestamps for a cluster, without a leader: TaaS (Li, Zhu, Shi, Zhang, Wang, Zhang, *Timestamp as a Service, not an Oracle*, PVLDB 17(5), 2024).
+//! Leaderless timestamps for a cluster, using TaaS (Li, Zhu, Shi, Zhang, Wang, Zhang, *Timestamp as a Service, not an
+//! Oracle*, PVLDB 17(5), 2024).
 //!
-//! There are N = 2M−1 [`Server`]s, which never talk to each other, and any number of [`Client`]s, one at each node. Each server has a
-//! *clock*, a number that only grows. A client draws timestamps in *sessions*; as long as some M servers answer, a session ends.
+//! There are N = 2M−1 [`Server`]s, which never communicate with each other, and one [`Client`] on each node. Each
+//! server has a *clock*, which is a number that only increases. A client obtains timestamps in *sessions*. A session
+//! completes as long as any M servers respond.
 //!
-//! * `tick(t, n)` at a server sets its clock to `max(clock, t) + n`. The last n values are the session's own: nobody else gets them from this
-//!   server. The reply carries the last one, and is not sent before a *limit* at or above it is durable, from which the server starts again
-//!   after a crash.
-//! * A client sends `tick(⊥, n)` to all, for a session of n waiters. It keeps the largest reply that it has ever had from each server
-//!   (its *cache*), and each server's smallest reply in this session. The M-th smallest of the latter is the *candidate*. The session
-//!   ends as soon as M cached values are at or above the candidate; servers that are known to lag behind it are sent
-//!   `tick(candidate, n)`. More replies can only lower the candidate, so M servers that answer twice are enough.
-//! * The value v of server i is the timestamp v·N + i. So each server has a *lane*, timestamps are ordered as clocks are, and ties
-//!   are broken by the server's number. The k-th waiter of a session gets the k-th of the n values that end with the candidate.
+//! * `tick(t, n)` sets a server's clock to `max(clock, t) + n`. The server reserves the last n values for the session
+//!   and replies with the last one. It replies only once a *limit* at or above that value is durable, and restarts from
+//!   the limit after a crash.
+//! * For a session with n waiters, a client sends `tick(⊥, n)` to all servers. It tracks the largest reply ever
+//!   received from each server (the *cache*), and each server's smallest reply in this session. The M-th smallest of
+//!   the latter is the *candidate*. The session completes when M cached values are at or above the candidate. Servers
+//!   that are known to be behind it are sent `tick(candidate, n)`. Further replies can only lower the candidate, so two
+//!   replies from each of M servers are enough.
+//! * The value v of server i maps to the timestamp v·N + i. Each server thus has its own *lane* of timestamps,
+//!   timestamps are ordered by clock value, and the server number breaks ties. The k-th waiter of a session gets the
+//!   k-th of the n values that end at the candidate.
 //!
-//! When all N have answered, M of the replies are at or above their M-th smallest: that is one round trip to the slowest server. If
-//! some are down it is at most two, to the M-th fastest.
+//! If all N servers reply, M replies are at or above the M-th smallest, so a session takes one round trip to the
+//! slowest server. If some servers are down, it takes at most two round trips to the M-th fastest.
 //!
-//! # What it guarantees, and why
+//! # Guarantees
 //!
-//! **Unique.** A value belongs to one lane, within it to one tick, and that to one session of one run of a client ([`SessionId`]). A
-//! repeated request is another tick. A session takes the values of one reply, and gives each waiter its own.
-//! A server that starts again goes on above its limit, so above all that it ever sent.
+//! **Uniqueness.** A value belongs to one lane and to one tick in it. That tick belongs to one session of one client
+//! incarnation ([`SessionId`]). A resent request is a separate tick. A session uses the values of a single reply and
+//! gives each waiter a different one. A restarted server continues above its limit, and therefore above every value
+//! that it has sent.
 //!
-//! **Real-time order.** If session S has ended before session T begins (before T's first request is sent), all of S's timestamps are below all of T's.
-//! Let C be the candidate with which S ended. When it ended there was a set Q of at least M servers from each of which S's client had a reply at
-//! or above C; clocks only grow, over crashes too, so from then on every value that a server in Q hands out is above C. Every reply in T is to a
-//! request sent after that, hence each one from Q consists of values above C. At most N − M = M − 1 servers are outside Q. So
-//! among any M of T's replies one is from Q; T's candidate is the largest of M of them, and since all replies of a session are runs of the same length n,
-//! it also has the largest first value. So the first value of T is at least C + 1, its timestamp at least (C+1)·N, and S's are at most
-//! C·N + N − 1. ∎
+//! **Real-time order.** If session S completes before session T sends its first request, all timestamps of S are below
+//! all timestamps of T.
 //!
-//! The proof needs T's replies to be to requests that were *sent after T's waiters came*. So requests share a session if they waited together *before* it
-//! began; one that comes later waits for the next session. If it joined the running one, another session, at another client,
-//! could have ended in between, after this session's ticks and above them: the joiner would get a timestamp below one that was finished
-//! before it asked. No client can see whether that was so. For the same reason a reply counts in no session but its own, and no number of a session is ever used again.
-//! The cache may hold replies of any age: it stands for "this server's clock is at least at", which stays true.
+//! Proof: let C be the final candidate of S. When S completed, its client had a reply at or above C from each server in
+//! a set Q of at least M servers. Clocks only increase, even across crashes, so every value that a server in Q issues
+//! afterwards is above C. All requests of T are sent later, so every reply from Q to T contains only values above C. At
+//! most N − M = M − 1 servers are outside Q, so any M replies to T include one from Q. The candidate of T is the
+//! largest of M replies. All replies in a session are ranges of the same length n, so the candidate also has the
+//! largest first value. The first value of T is therefore at least C + 1 and its timestamp at least (C+1)·N, while the
+//! timestamps of S are at most C·N + N − 1. ∎
 //!
-//! # What is relied on
+//! The proof requires that T's requests are *sent after T's waiters arrived*. Waiters therefore share a session only if
+//! they were all waiting *before* it started, and a later waiter waits for the next session. Suppose that it joined the
+//! running session instead. Another client's session could already have completed with larger values, so the waiter
+//! would get a timestamp below one that was issued before its request. No client can detect this. For the same reason,
+//! a reply counts only in its own session, and session numbers are never reused. The cache may hold replies of any age,
+//! because it is only a lower bound on each server's clock.
 //!
-//! 1. [`server::Input::Persisted`] is said when the limit survives a crash, and a server starts with what it last said so of, or more. A server
-//!    that has lost its disk must not come back: one with amnesia breaks the order.
-//! 2. A server's number always means the same server, and N does not change. Other servers need a new run of the protocol.
+//! # Assumptions
+//!
+//! 1. [`server::Input::Persisted`] is reported only when the limit is durable, and a server starts with at least the
+//!    last persisted limit. A server that has lost its disk must not return, because it would violate the order.
+//! 2. A server number always identifies the same server, and N does not change. A different set of servers requires a
+//!    new instance of the protocol.
 //! 3. No [`Incarnation`] is used twice.
 //!
-//! Only the order of timestamps has meaning. Where other timestamps came before the first of these, [`Servers::clock_at`] is the limit that a server
-//! starts with.
+//! Only the order of timestamps is meaningful. To continue after timestamps from another source, start each server with
+//! the limit from [`ServerCount::clock_at`].
 
 pub mod client;
 pub mod server;
@@ -59,89 +69,90 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::num::NonZeroU16;
 
-/// One of the N timestamp servers, from 0. It is also the server's lane.
+/// The number of a timestamp server, from 0 to N − 1. It is also the server's lane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ServerId(pub u8);
 
-/// How many timestamp servers a cluster has.
+/// The number of timestamp servers in a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Servers(u8);
 
-/// A number of servers that does not serve.
+/// The error for an invalid number of timestamp servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a cluster has an odd number of timestamp servers, at most {max}, not {0}", max = Servers::MOST)]
+#[error("number of timestamp servers must be odd and at most {max}, not {0}", max = ServerCount::MAX)]
 pub struct BadNumber(pub u8);
 
-/// A session of a client: never used twice, because no run of a node is.
+/// The ID of a client session. It is unique because incarnations are.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SessionId {
-    /// Whose it is; the reply goes there.
+    /// The client that runs the session and receives the replies.
     pub client: Incarnation,
-    /// Counts the sessions of this run.
+    /// The session's sequence number within the client's incarnation.
     pub number: u64,
 }
 
-/// `tick(above, count)`, from a client to a server.
+/// A `tick(above, count)` request from a client to a server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Request {
     /// The session that the values are for.
     pub session: SessionId,
-    /// They have to be above this one.
+    /// The values must be greater than this.
     pub above: u64,
-    /// How many.
+    /// The number of values.
     pub count: NonZeroU16,
 }
 
-/// The answer to it.
+/// The response to a [`Request`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Reply {
-    /// The session that asked.
+    /// The session that sent the request.
     pub session: SessionId,
-    /// Who answers.
+    /// The responding server.
     pub server: ServerId,
-    /// The last of the values; the server's clock is there or beyond.
+    /// The last of the reserved values. The server's clock is at least this value.
     pub clock: u64,
 }
 
 impl Servers {
-    /// The largest number that is taken: a client speaks to all of them, all the time.
+    /// The maximum number of servers. It is limited because every session contacts all of them.
     pub const MOST: u8 = 31;
 
-    /// That many.
+    /// Validates a number of servers.
     ///
     /// # Errors
-    /// An even number would need as many answers as the next odd one, and survive no more failures.
+    /// Fails if the number is too large or even. An even number needs as many responses as the next odd one, and
+    /// tolerates no more failures.
     pub fn new(number: u8) -> Result<Servers, BadNumber> {
         if number % 2 == 1 && number <= Self::MOST { Ok(Servers(number)) } else { Err(BadNumber(number)) }
     }
 
-    /// All of them.
+    /// Returns the IDs of all servers.
     pub fn ids(self) -> impl Iterator<Item = ServerId> {
         (0..self.0).map(ServerId)
     }
 
-    /// N.
+    /// Returns N, the number of servers.
     pub fn number(self) -> usize {
         usize::from(self.0)
     }
 
-    /// M: how many have to answer.
+    /// Returns M, the number of servers that must respond.
     pub fn quorum(self) -> usize {
         self.number().div_ceil(2)
     }
 
-    /// A value of a server's clock as a timestamp.
+    /// Converts a value of a server's clock to a timestamp.
     pub fn timestamp(self, server: ServerId, clock: u64) -> Timestamp {
         Timestamp(clock * u64::from(self.0) + u64::from(server.0))
     }
 
-    /// The lowest clock from which all servers' next timestamps are above this one.
+    /// Returns the lowest clock value from which every server's next timestamp is greater than `timestamp`.
     pub fn clock_at(self, timestamp: Timestamp) -> u64 {
         timestamp.0 / u64::from(self.0)
     }
 
-    /// Where clocks end: the last timestamps fit SQL's `bigint`.
+    /// Returns the maximum clock value, chosen so that all timestamps fit in a SQL `bigint`.
     fn last_clock(self) -> u64 {
         i64::MAX.unsigned_abs() / u64::from(self.0) - 1
     }
@@ -180,7 +191,7 @@ mod tests {
         let quorums = [1, 3, 5, 31].map(|n| Servers::new(n).map(Servers::quorum));
         assert_eq!(quorums, [Ok(1), Ok(2), Ok(3), Ok(16)]);
         assert_eq!([0, 2, 33].map(Servers::new), [0, 2, 33].map(|n| Err(BadNumber(n))));
-        assert_eq!(BadNumber(4).to_string(), "a cluster has an odd number of timestamp servers, at most 31, not 4");
+        assert_eq!(BadNumber(4).to_string(), "number of timestamp servers must be odd and at most 31, not 4");
     }
 
     #[test]

@@ -1,11 +1,12 @@
-//! One timestamp server: a clock that only grows, and a durable limit above whatever it has handed out.
+//! A timestamp server: a monotonic clock, and a durable limit that bounds all values issued so far.
 //!
-//! The limit is written well ahead of the clock ([`Options::lease`]), and again when half of that is used up, so that replies hardly ever wait
-//! for the disk. One write is under way at a time. A reply that would be above the durable limit waits for a write that covers
-//! it; the clock itself may already be there, as nobody has been told.
+//! The limit is persisted well ahead of the clock ([`Options::lease`]) and advanced when half of that range is used, so
+//! replies rarely wait for the disk. At most one write is in flight. A reply above the durable limit waits for a write
+//! that covers it. The clock itself may exceed the limit, because no client has seen those values.
 //!
-//! Invariant: every [`Effect::Reply`] is at or below the highest limit of which [`Input::Persisted`] was said, or with which the server was opened.
-//! So a server that is opened with that limit goes on above all that it sent.
+//! Invariant: every [`Effect::Reply`] is at or below the highest limit that was reported by [`Input::Persisted`] or
+//! that the server was opened with. A server that is reopened with that limit therefore continues above every value
+//! that it sent.
 
 use super::{Reply, Request, ServerId, Servers, SessionId};
 use crate::time::{Backoff, Time};
@@ -13,16 +14,15 @@ use atoll_model::{Error, ErrorKind};
 use std::collections::VecDeque;
 use std::fmt;
 
-/// How a server treats its disk and its clients.
+/// Persistence and queueing settings of a server.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How far ahead of the clock the limit is written; a crash skips as many values at most. At least one is taken: without, nothing could be
-    /// handed out.
+    /// How far ahead of the clock the limit is persisted. A crash skips at most this many values. 0 is treated as 1.
     pub lease: u64,
-    /// Pause after a write that failed.
+    /// Backoff after a failed write.
     pub retry: Backoff,
-    /// Replies that wait for the disk, at most. What is asked beyond that is dropped: the client asks again. At least one is taken: without,
-    /// nobody's request to catch up could move the limit.
+    /// Maximum number of replies that wait for the disk. Further requests are dropped, and the client resends them. 0
+    /// is treated as 1, because a catch-up request could otherwise never advance the limit.
     pub waiting: usize,
 }
 
@@ -32,27 +32,28 @@ impl Default for Options {
     }
 }
 
-/// What a server hears.
+/// An event for the server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Input {
-    /// A client asks.
+    /// A request from a client.
     Request(Request),
     /// The limit is durable.
     Persisted(u64),
-    /// The write of the limit failed. Whether it is on disk does not matter: a limit that is too high harms nobody.
+    /// The write of the limit failed. It may still have reached the disk, which is harmless because a higher limit is
+    /// safe.
     NotPersisted(u64),
     /// Time has passed.
     Tick,
 }
 
-/// What it wants done.
+/// An action that the driver must execute.
 #[derive(Clone, Debug)]
 pub enum Effect {
-    /// Send it to the client.
+    /// Send the reply to the client.
     Reply(Reply),
-    /// Make the limit durable, in place of the one before: `Persisted` or `NotPersisted`.
+    /// Durably replace the limit. Responses: `Persisted` or `NotPersisted`.
     Persist(u64),
-    /// No values can be given to this session: to be logged, because the request is damaged, or the clock is at its end.
+    /// Log that the session's request was rejected, because it is corrupt or the clock is exhausted.
     Refuse(SessionId, Error),
 }
 
@@ -66,22 +67,22 @@ pub struct Server {
     durable: u64,
     write: Write,
     failures: u32,
-    /// In the order of their clocks.
+    /// Replies that wait for the disk, in clock order.
     waiting: VecDeque<Reply>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Write {
-    /// Nothing is being written.
+    /// No write is in flight.
     Idle,
-    /// This limit is.
+    /// A write of this limit is in flight.
     UnderWay(u64),
-    /// The last write failed; try again then.
+    /// The last write failed and is retried at the given time.
     Retry { at: Time },
 }
 
 impl Server {
-    /// Starts with the limit that is durable: 0, or what [`Servers::clock_at`] says, if there is none yet.
+    /// Starts a server with its durable limit. A new server starts with 0 or with the result of [`Servers::clock_at`].
     pub fn open(now: Time, servers: Servers, id: ServerId, limit: u64, options: Options) -> (Server, Vec<Effect>) {
         let options = Options { lease: options.lease.max(1), waiting: options.waiting.max(1), ..options };
         let (write, waiting) = (Write::Idle, VecDeque::new());
@@ -91,7 +92,7 @@ impl Server {
         (server, out)
     }
 
-    /// Takes an input.
+    /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
         match input {
@@ -112,7 +113,7 @@ impl Server {
         out
     }
 
-    /// When [`Input::Tick`] is due, at the latest.
+    /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
         match self.write {
             Write::Retry { at } => Some(at),
@@ -124,7 +125,7 @@ impl Server {
         let last = self.servers.last_clock();
         let ticked = self.clock.max(request.above).checked_add(u64::from(request.count.get()));
         let Some(clock) = ticked.filter(|clock| *clock <= last) else {
-            let message = format!("timestamp server {} cannot go beyond {last}: {request}", self.id);
+            let message = format!("clock of timestamp server {} cannot exceed {last}: {request}", self.id);
             out.push(Effect::Refuse(request.session, Error::new(ErrorKind::ProgramLimit, message)));
             return;
         };

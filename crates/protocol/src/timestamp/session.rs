@@ -1,6 +1,6 @@
-//! One session of a client: the requests that are under way, the smallest reply of each server, and the candidate that follows.
+//! One client session: its requests in flight, the smallest reply from each server, and the resulting candidate.
 //!
-//! Invariant: only replies to this session's own requests count, and at most one request per server is under way.
+//! Invariant: only replies to this session's own requests count, and at most one request per server is in flight.
 
 use super::client::{Options, WaiterId};
 use super::{Request, ServerId, Servers, SessionId};
@@ -15,36 +15,36 @@ pub(super) struct Waiter {
     pub(super) fails_at: Time,
 }
 
-/// A session.
+/// A batch of waiters that obtain their timestamps together.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) id: SessionId,
-    /// By the place of their timestamps. Those that have left leave gaps.
+    /// The waiters in timestamp order. A removed waiter leaves a gap.
     waiters: Vec<Option<Waiter>>,
     count: NonZeroU16,
-    /// By server.
+    /// The state of each server, indexed by server ID.
     asked: Vec<Asked>,
 }
 
-/// A server in this session.
+/// The state of one server within a session.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     smallest: Option<u64>,
     attempt: Option<Attempt>,
 }
 
-/// The value that the session wants to take: the last of the candidate's run.
+/// The value that the session intends to use, which is the last of its range.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Candidate {
     pub(super) clock: u64,
     pub(super) server: ServerId,
 }
 
-/// A request, and to whom.
+/// A request and its destination.
 pub(super) type Send = (ServerId, Request);
 
 impl Session {
-    /// Begins one, with a request to each server. `None` without waiters, or with more than fit.
+    /// Starts a session and returns one request for each server. Returns `None` if there are no waiters or too many.
     pub(super) fn begin(
         now: Time,
         id: SessionId,
@@ -64,9 +64,9 @@ impl Session {
         Request { session: self.id, above, count: self.count }
     }
 
-    /// A server has answered.
+    /// Records a server's reply.
     pub(super) fn replied(&mut self, server: ServerId, clock: u64) {
-        // Whose clock is below that has not given out so many values.
+        // A clock below `count` cannot have issued that many values.
         let plausible = clock >= u64::from(self.count.get());
         if let Some(asked) = self.asked.get_mut(usize::from(server.0)).filter(|_| plausible) {
             asked.smallest = Some(asked.smallest.map_or(clock, |smallest| smallest.min(clock)));
@@ -74,14 +74,14 @@ impl Session {
         }
     }
 
-    /// No answer will come to the request that is under way.
+    /// Records that the request in flight will get no reply.
     pub(super) fn lost(&mut self, now: Time, server: ServerId, options: &Options) {
         if let Some(attempt) = self.asked.get_mut(usize::from(server.0)).and_then(|asked| asked.attempt.as_mut()) {
             attempt.lost(now, options.retry);
         }
     }
 
-    /// The M-th smallest, once M have answered.
+    /// Returns the M-th smallest reply, once M servers have replied.
     pub(super) fn candidate(&self, quorum: usize) -> Option<Candidate> {
         let replies = self.replies().filter_map(|(server, asked)| Some(Candidate { clock: asked.smallest?, server }));
         let mut replies: Vec<Candidate> = replies.collect();
@@ -89,7 +89,7 @@ impl Session {
         replies.get(quorum.checked_sub(1)?).copied()
     }
 
-    /// Asks servers that have answered, and lag behind the candidate, to catch up.
+    /// Returns catch-up requests for the servers that have replied and are behind the candidate.
     pub(super) fn push(&mut self, now: Time, candidate: Candidate, cache: &[u64], options: &Options) -> Vec<Send> {
         let request = self.request(candidate.clock);
         let lagging = self.asked.iter_mut().zip(cache).zip(0..).filter(|((asked, cached), _)| {
@@ -102,7 +102,7 @@ impl Session {
         send.collect()
     }
 
-    /// Asks again where no answer came.
+    /// Returns the unanswered requests that are due to be resent.
     pub(super) fn repeat(&mut self, now: Time, quorum: usize, options: &Options) -> Vec<Send> {
         let request = self.request(self.candidate(quorum).map_or(0, |candidate| candidate.clock));
         let mut sends = vec![];
@@ -116,34 +116,35 @@ impl Session {
         sends
     }
 
-    /// When to repeat a request.
+    /// Returns the time of the next request timeout or retry.
     pub(super) fn repeats_at(&self) -> Option<Time> {
         self.asked.iter().filter_map(|asked| asked.attempt.as_ref()).map(Attempt::wake_at).min()
     }
 
-    /// When the first waiter, which came first, has waited for too long.
+    /// Returns the deadline of the oldest waiter.
     pub(super) fn fails_at(&self) -> Option<Time> {
         self.waiters.iter().flatten().next().map(|waiter| waiter.fails_at)
     }
 
-    /// The waiters with the values that they get if the candidate is taken.
+    /// Returns each waiter with the value that it gets from `candidate`.
     pub(super) fn shares(&self, candidate: Candidate) -> impl Iterator<Item = (WaiterId, u64)> {
         let first = candidate.clock + 1 - u64::from(self.count.get());
         self.waiters.iter().zip(first..).filter_map(|(waiter, clock)| Some((waiter.as_ref()?.id, clock)))
     }
 
-    /// Takes waiters away.
+    /// Removes the matching waiters and returns their IDs.
     pub(super) fn remove(&mut self, which: impl Fn(&Waiter) -> bool) -> Vec<WaiterId> {
         let gone = self.waiters.iter_mut().filter(|place| place.as_ref().is_some_and(&which));
         gone.filter_map(Option::take).map(|waiter| waiter.id).collect()
     }
 
-    /// Whether nobody waits any more.
+    /// Returns true if no waiters are left.
     pub(super) fn is_idle(&self) -> bool {
         self.waiters.iter().all(Option::is_none)
     }
 
-    /// Servers from which there is no answer. One that has answered and was asked to catch up is none of them.
+    /// Returns the servers that have not replied at all. A server with only a catch-up request outstanding is not
+    /// included.
     pub(super) fn silent(&self) -> impl Iterator<Item = ServerId> {
         self.replies().filter(|(_, asked)| asked.smallest.is_none()).map(|(server, _)| server)
     }

@@ -1,4 +1,4 @@
-//! What must be true of every step, and at the end.
+//! Invariants that are checked after every step and at the end of a run.
 
 use super::{Cluster, id, is_bad, is_gone};
 use atoll_model::NodeId;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 impl Cluster {
     pub(super) fn changed(&mut self, at: usize, run: Incarnation, state: State) {
-        self.say(format_args!("{} believes that {}-{} is {state}", id(at), run.node, run.run));
+        self.say(format_args!("{} considers {}-{} {state}", id(at), run.node, run.run));
         let whom = usize::from(run.node.0) - 1;
         let node = &self.nodes[whom];
         let is_up = node.machine.is_some() && node.run == run.run;
@@ -30,28 +30,29 @@ impl Cluster {
             State::Left => {
                 self.counts.left += 1;
                 let has_left = self.leavers.contains(&run);
-                assert!(has_left, "{} believes that {}-{} left, which it never did", id(at), run.node, run.run);
+                assert!(has_left, "{} reports that {}-{} left, but it never did", id(at), run.node, run.run);
             }
         }
     }
 
-    /// What a node believes only ever moves on; a run that has left stays so.
+    /// Checks that a node's claims only increase, and that an incarnation that has left never returns.
     pub(super) fn check(&mut self, at: usize) {
         let Some(machine) = &self.nodes[at].machine else { return };
         let claims: Vec<_> = (0..self.nodes.len()).filter_map(|n| Some((id(n), machine.claim(id(n))?))).collect();
         for (node, claim) in claims {
             let before = self.nodes[at].believed.insert(node, claim);
             let Some(before) = before else { continue };
-            assert!(claim >= before, "{} goes back from \"{before}\" to \"{claim}\" of {node}", id(at));
+            assert!(claim >= before, "{} regressed from \"{before}\" to \"{claim}\" for {node}", id(at));
             let is_back = before.left && claim.run == before.run && claim.state() != State::Left;
             assert!(!is_back, "{}: {node} has left and is {claim}", id(at));
         }
     }
 
-    /// A node that ends before it has said goodbye as often as it does has been heard: all that it told know that it left.
+    /// Checks that a node that terminates before using all its leave announcements has had its leave recorded by every
+    /// recipient.
     pub(super) fn check_goodbye(&self, at: usize, local: Time) {
         let node = &self.nodes[at];
-        // Three times, with a fifth of the interval for the answers to each.
+        // Three announcements, each with a fifth of the interval for the acks.
         let all = self.size.options.interval() / 5 * 3;
         let Some(goodbye) = node.goodbye.as_ref().filter(|goodbye| local < goodbye.at + all) else { return };
         for (whom, run) in &goodbye.told {
@@ -59,33 +60,43 @@ impl Cluster {
                 continue;
             };
             let claim = machine.claim(id(at)).map(|claim| (claim.run, claim.state()));
-            assert_eq!(claim, Some((node.run, State::Left)), "{} was told by {}, which is over", id(*whom), id(at));
+            assert_eq!(
+                claim,
+                Some((node.run, State::Left)),
+                "{} missed the leave announcement of {}, which has terminated",
+                id(*whom),
+                id(at)
+            );
         }
     }
 
-    /// All that live believe what is true of each.
+    /// Checks that all live nodes have the correct state for every node.
     pub(super) fn check_agreement(&self) {
         for (whom, node) in self.nodes.iter().enumerate() {
             let beliefs = self.beliefs(id(whom));
             match &node.machine {
                 Some(machine) => {
                     let truth = Some((machine.me().claim.run, State::Alive));
-                    assert_eq!(beliefs, BTreeSet::from([truth]), "of {}, which is alive", id(whom));
+                    assert_eq!(beliefs, BTreeSet::from([truth]), "wrong state for {}, which is alive", id(whom));
                 }
                 None => {
-                    assert_eq!(beliefs.len(), 1, "of {}, which is not up: {beliefs:?}", id(whom));
+                    assert_eq!(beliefs.len(), 1, "disagreement about {}, which is not running: {beliefs:?}", id(whom));
                     let gone = |belief: &Option<(u32, State)>| match belief {
                         Some((_, state)) => is_gone(*state),
-                        // It came and went unheard.
+                        // The node started and stopped without being discovered.
                         None => true,
                     };
-                    assert!(beliefs.iter().all(gone), "of {}, which is not up: {beliefs:?}", id(whom));
+                    assert!(
+                        beliefs.iter().all(gone),
+                        "wrong state for {}, which is not running: {beliefs:?}",
+                        id(whom)
+                    );
                 }
             }
         }
     }
 
-    /// What those that are up believe of a node.
+    /// Returns the distinct states that the running nodes have for `node`.
     pub(crate) fn beliefs(&self, node: NodeId) -> BTreeSet<Option<(u32, State)>> {
         let living = self.nodes.iter().filter_map(|node| node.machine.as_ref());
         living.map(|machine| machine.claim(node).map(|claim| (claim.run, claim.state()))).collect()

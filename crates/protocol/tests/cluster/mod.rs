@@ -1,7 +1,7 @@
-//! A small deterministic cluster under membership: clocks that differ, a network that delays, loses, repeats and is cut in one direction
-//! or both, and nodes that sleep, crash, restart and leave.
+//! A small deterministic cluster simulation for the membership protocol. Clocks drift. The network delays, drops and
+//! duplicates messages, and links fail in one or both directions. Nodes pause, crash, restart and leave.
 //!
-//! True time is in milliseconds. All choices come from one generator, so a seed is a run.
+//! Real time is in milliseconds. All choices come from one random generator, so a seed determines the whole run.
 
 mod checks;
 
@@ -12,47 +12,48 @@ use atoll_sim::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What may go wrong in a run. Chances are in a thousand: messages, or node and second.
+/// The faults to inject. Probabilities are in thousandths, per message or per node and second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
     pub(crate) loss: usize,
     pub(crate) copies: usize,
-    /// Messages that take up to 3 s.
+    /// Probability that a message is delayed by up to 3 s.
     pub(crate) slow: usize,
-    /// Nodes that sleep for up to 20 s.
+    /// Probability that a node pauses for up to 20 s.
     pub(crate) sleeps: usize,
-    /// Only this one does.
+    /// If set, only this node pauses.
     pub(crate) sleeper: Option<usize>,
     pub(crate) crashes: usize,
     pub(crate) leaves: usize,
     pub(crate) cuts: usize,
-    /// From the beginning.
+    /// A link that is cut from the start.
     pub(crate) cut: Option<(usize, usize)>,
-    /// Clock rates are wrong by up to so many millionths.
+    /// Maximum error of clock rates, in parts per million.
     pub(crate) skew: usize,
-    /// Hosts refuse connections to processes that are gone.
+    /// True if hosts refuse connections to processes that have exited.
     pub(crate) refusing: bool,
 }
 
-/// A run's size.
+/// The size of a simulation run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Size {
     pub(crate) nodes: usize,
     pub(crate) options: Options,
-    /// Of trouble, in seconds.
+    /// Duration of the fault injection phase, in seconds.
     pub(crate) seconds: u64,
 }
 
-/// What happened.
+/// Statistics of a simulation run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) messages: u64,
-    /// Somebody went over to "suspect", or "down", of a run that was up: found out by itself, or believed.
+    /// Transitions to "suspect" (and, below, to "down") for a running incarnation, whether observed locally or received
+    /// by gossip.
     pub(crate) wrongly_suspected: u64,
     pub(crate) wrongly_down: u64,
-    /// The same, of nodes that had never slept.
+    /// Such false positives for nodes that never paused.
     pub(crate) of_the_wakeful: u64,
-    /// Suspect or down, and then alive.
+    /// Transitions from suspect or down back to alive.
     pub(crate) refuted: u64,
     pub(crate) rightly_down: u64,
     pub(crate) left: u64,
@@ -63,7 +64,7 @@ pub(crate) struct Counts {
 struct Flight {
     to: usize,
     message: Message,
-    /// When the ping was sent that this is or answers.
+    /// The send time of this ping, or of the ping that this message acknowledges.
     ping: u64,
 }
 
@@ -79,15 +80,15 @@ struct Node {
     believed: BTreeMap<NodeId, Claim>,
 }
 
-/// That a run leaves.
+/// The state of an incarnation that is leaving.
 struct Goodbye {
-    /// By its clock.
+    /// The start of the leave, on the node's own clock.
     at: Time,
-    /// The nodes that it takes for living, and which run of each it knows.
+    /// The nodes that it considers alive, each with the incarnation that it has recorded.
     told: Vec<(usize, u32)>,
 }
 
-/// The cluster.
+/// The simulated cluster.
 pub(crate) struct Cluster {
     rng: Rng,
     faults: Faults,
@@ -97,7 +98,7 @@ pub(crate) struct Cluster {
     flights: BTreeMap<(u64, u64), Flight>,
     sequence: u64,
     cuts: BTreeSet<(usize, usize)>,
-    /// Runs that were told to leave.
+    /// The incarnations that were instructed to leave.
     leavers: BTreeSet<Incarnation>,
     pub(crate) counts: Counts,
     traced: bool,
@@ -107,14 +108,14 @@ const CLUSTER: ClusterId = ClusterId(7);
 const MILLION: u64 = 1_000_000;
 
 impl Cluster {
-    /// Trouble first, then health, in which all have to agree in time.
+    /// Injects faults, then heals the cluster and checks that all nodes converge in time.
     pub(crate) fn run(&mut self) {
         for _ in 0..self.size.seconds {
             self.trouble();
             self.pass(1000);
         }
         self.heal();
-        // The slowest message under way, and the slowest clock.
+        // Allow for the slowest message in flight and the slowest clock.
         let bound = self.size.options.agreement(self.size.nodes).as_millis() as u64;
         self.pass(3000 + bound + bound * self.faults.skew as u64 / MILLION + 100);
         self.check_agreement();
@@ -158,7 +159,7 @@ impl Cluster {
         }
     }
 
-    // Trouble.
+    // Fault injection.
 
     fn trouble(&mut self) {
         for at in 0..self.nodes.len() {
@@ -191,9 +192,9 @@ impl Cluster {
         match self.rng.below(4) {
             0 => self.cuts.extend([(from, to)]),
             1 => self.cuts.extend([(from, to), (to, from)]),
-            // It is heard by nobody.
+            // Cut all outgoing links of one node.
             2 => self.cuts.extend((0..n).map(|to| (from, to))),
-            // Two halves.
+            // Split the cluster into two partitions.
             _ => {
                 let half: Vec<bool> = (0..n).map(|_| self.rng.chance(500)).collect();
                 let pairs = (0..n).flat_map(|a| (0..n).map(move |b| (a, b)));
@@ -230,7 +231,7 @@ impl Cluster {
         self.nodes[at].machine = None;
         self.nodes[at].inbox.clear();
         if self.faults.refusing {
-            // Its host closes the connections, and refuses the new ones with which the others answer that.
+            // The host closes the connections and refuses the peers' attempts to reconnect.
             (0..self.nodes.len()).for_each(|other| self.step(other, Input::Absent(id(at))));
         }
     }
@@ -241,14 +242,14 @@ impl Cluster {
         let node = &mut self.nodes[at];
         node.run += 1;
         node.goodbye = None;
-        // What slept was the run before. This one would not hear by which addresses to join.
+        // End the previous incarnation's pause, or the new one would miss its seed addresses.
         node.asleep = node.asleep.min(self.now);
         node.believed.clear();
         let me = Incarnation { node: id(at), run: node.run };
         node.machine = Some(Membership::begin(local, options, CLUSTER, me, address(at), 0));
         self.counts.restarts += u64::from(me.run > 1);
         self.say(format_args!("START {}-{}", me.node, me.run));
-        // All know the first node, and some know others.
+        // Every node has the first node as a seed, and some have others too.
         let seeds = seeds.into_iter().enumerate().filter(|(seed, _)| *seed == 0 || self.rng.chance(300));
         let seeds = seeds.map(|(_, seed)| seed).collect();
         self.step(at, Input::Join(seeds));
@@ -261,7 +262,7 @@ impl Cluster {
         self.faults = Faults { skew, refusing, ..Faults::default() };
         for at in 0..self.nodes.len() {
             self.nodes[at].asleep = self.nodes[at].asleep.min(self.now);
-            // Who left may come back; the first one does, as all know it.
+            // Stopped nodes may restart. The first one always does, because it is every node's seed.
             if self.nodes[at].machine.is_none() && (at == 0 || self.rng.chance(500)) {
                 self.start(at);
             }
@@ -275,7 +276,7 @@ impl Cluster {
         Time(node.offset + self.now * node.rate / MILLION)
     }
 
-    /// When a node is to do something, if nothing comes.
+    /// Returns the time at which a node must wake up if no message arrives.
     fn next_of(&self, at: usize) -> Option<u64> {
         let node = &self.nodes[at];
         let alarm = node.machine.as_ref()?.wake_at()?;
@@ -306,7 +307,7 @@ impl Cluster {
         self.now = end;
     }
 
-    /// An alarm, or the end of sleep: what came meanwhile is read before or after the clock.
+    /// Wakes a node for a timer or after a pause. Queued messages are delivered before or after the tick, at random.
     fn wake(&mut self, at: usize) {
         let clock_first = self.rng.chance(500);
         if clock_first {
@@ -361,7 +362,7 @@ impl Cluster {
                     self.check_goodbye(at, local);
                     self.nodes[at].machine = None;
                 }
-                // Messages to or from earlier runs; nobody is of another cluster.
+                // These concern only messages to or from earlier incarnations, because there is no other cluster.
                 Effect::Refuse(..) | Effect::RefusedBy(..) => {}
             }
         }

@@ -1,17 +1,17 @@
-//! What must be true at every step, and at the end.
+//! Invariants that are checked after every step and at the end of a run.
 
 use super::{Broken, Holders, id};
 
-/// A lease in true time.
+/// A lease in real time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lease {
     epoch: u64,
-    /// The first moment at which it is over, even if the node never wakes up to see it.
+    /// The real time at which the lease expires, even if the node is paused then.
     until: u64,
 }
 
 impl Holders {
-    /// In true time, one lease at a time; and one holder for each epoch.
+    /// Checks that leases do not overlap in real time and that each epoch has one holder.
     pub(super) fn check(&mut self, at: usize) {
         let local = self.local(at);
         let machine = self.nodes[at].machine.as_ref();
@@ -33,7 +33,7 @@ impl Holders {
         }
     }
 
-    /// When a node knows that nobody acts any more whom an earlier holder has let, for a part of its lease, it is so.
+    /// Checks that once a node's grace period has ended, no sub-lease from an earlier holder is still valid.
     fn check_grace(&self, at: usize) {
         let Some(machine) = &self.nodes[at].machine else { return };
         let Some(epoch) = machine.register().map(|register| register.epoch) else { return };
@@ -41,25 +41,25 @@ impl Holders {
             let earlier = self.let_until.range(..epoch).map(|(_, until)| *until).max();
             assert!(
                 earlier <= Some(self.now),
-                "at {}, {} takes earlier epochs for over, {earlier:?}",
+                "at {}, the grace period of {} has ended, but earlier epochs last until {earlier:?}",
                 self.now,
                 id(at)
             );
         }
     }
 
-    /// Whoever takes itself for the holder, whenever it looks, has a lease that is not over.
+    /// Checks that a node that acts as the holder has an unexpired lease.
     pub(super) fn check_acting(&self, at: usize) {
         let lease = self.leases[at];
         assert!(lease.is_some_and(|lease| lease.until > self.now), "at {}, {} acts with {lease:?}", self.now, id(at));
     }
 
-    /// Nothing changes in the name of an epoch after something was changed in a newer one's.
+    /// Applies an action to a resource, and checks that no newer epoch has changed the resource before.
     pub(super) fn acted(&mut self, place: usize, epoch: u64) {
         let broken = self.faults.broken == Broken::Fences;
         let (fence, newest) = &mut self.fences[place];
         if fence.admit(epoch).is_ok() || broken {
-            assert!(epoch >= *newest, "epoch {epoch} changed something after epoch {newest} had");
+            assert!(epoch >= *newest, "epoch {epoch} changed a resource after epoch {newest} did");
             *newest = epoch;
             self.counts.done += 1;
         } else {

@@ -1,8 +1,10 @@
-//! Nodes that may hold the cluster's duties, the replicated register between them, and things that a holder changes.
+//! A simulation of nodes that compete for the coordinator role, their replicated register, and the resources that a
+//! holder changes.
 //!
-//! True time is in milliseconds; each node's clock runs at a rate of its own, and while the node sleeps too. The register is one log: proposals reach it late,
-//! twice or never, it stands still at times (no majority), and each node applies it in order, but as late as it likes. All
-//! choices come from one generator, so a seed is a run.
+//! Real time is in milliseconds. Each node's clock runs at its own rate and keeps running while the node is paused. The
+//! register is a single log. Proposals reach it late, twice or never, and it stalls at times to simulate the loss of a
+//! majority. Each node applies it in order, with arbitrary delay. All choices come from one random generator, so a seed
+//! determines the whole run.
 
 mod checks;
 
@@ -17,36 +19,36 @@ use checks::Lease;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What may go wrong in a run. Chances are in a thousand: messages, or node and 100 ms.
+/// The faults to inject. Probabilities are in thousandths, per message or per node and 100 ms.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Faults {
     pub(crate) nodes: usize,
     pub(crate) policy: Policy,
     pub(crate) loss: usize,
     pub(crate) copies: usize,
-    /// Messages, and entries applied, that take up to 10 s.
+    /// Probability that a message or the application of an entry is delayed by up to 10 s.
     pub(crate) slow: usize,
     pub(crate) sleeps: usize,
     pub(crate) crashes: usize,
     pub(crate) handovers: usize,
-    /// Times without a majority, of up to 10 s.
+    /// Probability of losing the majority for up to 10 s.
     pub(crate) stops: usize,
-    /// Clock rates are wrong by up to so many millionths.
+    /// Maximum error of clock rates, in parts per million.
     pub(crate) skew: u64,
     pub(crate) broken: Broken,
 }
 
-/// What does not keep its promise, to see that it is found out.
+/// A deliberately injected bug, used to verify that the checks detect it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Broken {
     Nothing,
-    /// Takes whatever is proposed for a later epoch or renewal.
+    /// The register accepts any proposal for a later epoch or renewal.
     Register,
-    /// Admits everything.
+    /// The fences admit every epoch.
     Fences,
 }
 
-/// What happened.
+/// Statistics of a simulation run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) epochs: u64,
@@ -63,21 +65,21 @@ pub(super) struct Node {
     offset: u64,
     rate: u64,
     asleep: u64,
-    /// Entries of the register's log that it has applied, durably.
+    /// The number of register log entries that the node has applied durably.
     applied: usize,
-    /// What came while it slept.
+    /// Events that arrived while the node was paused.
     inbox: Vec<Event>,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
-    /// Reaches the register.
+    /// A proposal reaches the register.
     Proposal(Proposal),
     /// The next entry reaches a node.
     Entry(usize),
-    /// Something for a run of a node.
+    /// An input reaches an incarnation of a node.
     Input(usize, u32, Heard),
-    /// Something done in a holder's name reaches what it changes.
+    /// A holder's action reaches a resource.
     Act(usize, u64),
 }
 
@@ -87,7 +89,7 @@ enum Heard {
     CaughtUp(Incarnation),
 }
 
-/// The world.
+/// The state of the simulation.
 pub(crate) struct Holders {
     rng: Rng,
     faults: Faults,
@@ -98,10 +100,10 @@ pub(crate) struct Holders {
     sequence: u64,
     register: Option<Register>,
     log: Vec<Register>,
-    /// Without a majority until then.
+    /// The time until which there is no majority.
     stopped: u64,
     leases: Vec<Option<Lease>>,
-    /// Until when others may act whom the holder of an epoch has let, at most.
+    /// For each epoch, the latest time until which nodes authorized by its holder may act.
     let_until: BTreeMap<u64, u64>,
     holders: BTreeMap<u64, Incarnation>,
     fences: Vec<(Fence, u64)>,
@@ -113,14 +115,15 @@ const STEPS: usize = 600;
 const MILLION: u64 = 1_000_000;
 
 impl Holders {
-    /// Trouble first, then health, in which there has to be a holder in time.
+    /// Injects faults, then heals the cluster and checks that a holder is elected in time.
     pub(crate) fn run(&mut self) {
         for _ in 0..STEPS {
             self.trouble();
             self.pass(100);
         }
         self.heal();
-        // What is under way arrives; then the last lease is waited for, and each node may be nominated in vain once: its view may be old.
+        // Allow for messages in flight, the wait for the last lease, and one failed nomination per node, because a
+        // node's view may be outdated.
         let lease = self.options.lease.as_millis() as u64;
         let wait = self.options.wait().as_millis() as u64;
         self.pass(10_000 + (wait + lease * (self.nodes.len() as u64 + 2)) * 11 / 10);
@@ -133,7 +136,7 @@ impl Holders {
             machine: None,
             run: 0,
             offset: rng.below(1_000_000) as u64,
-            // The extremes are the interesting ones.
+            // Favor the extreme rates, which are most likely to expose bugs.
             rate: match rng.below(4) {
                 0 => MILLION - faults.skew,
                 1 => MILLION + faults.skew,
@@ -173,7 +176,7 @@ impl Holders {
         }
     }
 
-    // Trouble.
+    // Fault injection.
 
     fn trouble(&mut self) {
         for at in 0..self.nodes.len() {
@@ -244,7 +247,7 @@ impl Holders {
         Time(node.offset + self.now * node.rate / MILLION)
     }
 
-    /// The first true moment at which a node's clock shows this.
+    /// Returns the earliest real time at which a node's clock shows `local`.
     fn when(&self, at: usize, local: Time) -> u64 {
         let node = &self.nodes[at];
         (local.0.saturating_sub(node.offset) * MILLION).div_ceil(node.rate)
@@ -280,7 +283,8 @@ impl Holders {
     }
 
     fn wake(&mut self, at: usize) {
-        // It goes on with what it was doing; what came meanwhile is read before or after the alarm.
+        // The node first resumes its interrupted action. Queued events are delivered before or after the tick, at
+        // random.
         self.act(at);
         if self.rng.chance(500) {
             self.step(at, Input::Tick);
@@ -346,7 +350,7 @@ impl Holders {
         }
     }
 
-    /// Whichever event said so: it is the next entry in the log's order that is applied.
+    /// Applies the next entry in log order, regardless of which entry triggered the event.
     fn apply(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if let Some(register) = self.log.get(node.applied).copied() {
@@ -398,7 +402,7 @@ impl Holders {
         }
     }
 
-    /// As this node sees the others, which need not be how they are.
+    /// Makes a nomination from this node's view of its peers, which may be wrong.
     fn nominate(&mut self, at: usize, without: &BTreeSet<NodeId>) -> (Option<NodeId>, Option<Duration>) {
         let mut candidates = vec![];
         for (n, node) in self.nodes.iter().enumerate() {
@@ -427,7 +431,7 @@ impl Holders {
         (nomination.nominee(), nomination.stands_after(id(at)))
     }
 
-    /// A holder looks whether it is one, and does something, which arrives at any time after.
+    /// Checks whether the node is the holder and, if so, sends an action that arrives after an arbitrary delay.
     fn act(&mut self, at: usize) {
         let local = self.local(at);
         let asleep = self.nodes[at].asleep > self.now;

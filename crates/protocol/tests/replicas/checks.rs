@@ -1,19 +1,19 @@
-//! What has to be true of a group at every step, and in the end.
+//! Invariants of a replica group that are checked after every step and at the end of a run.
 //!
-//! Invariant: the [`Record`] learns of logs from the members and from proposals, never from a driver's history.
+//! Invariant: the [`Oracle`] derives logs from the members and from proposals, never from a driver's history.
 
 use super::member::{Member, Order};
 use super::{SITES, World, site};
 use atoll_protocol::group::{Answer, Epoch, Index, Progress, Request, Rule, Standing};
 use std::collections::BTreeMap;
 
-/// What has happened, as nobody in the world can know it.
+/// The global record of what happened, which no simulated component can see.
 #[derive(Default)]
 pub(crate) struct Record {
-    /// The log of each driver that has adopted one, and how much of it the driver has called committed.
+    /// For each driver that adopted a log, that log and the length that the driver reported as committed.
     logs: BTreeMap<Epoch, (Vec<Epoch>, usize)>,
     pub(crate) committed: Vec<Epoch>,
-    /// The latest epoch that each member has answered a seal of, since it last lost its data.
+    /// For each member, the latest epoch that it was sealed with since it last lost its data.
     pub(crate) promises: [Epoch; SITES],
 }
 
@@ -60,7 +60,7 @@ impl Record {
         let Some(epoch) = log.last() else { return Ok(()) };
         let matches = self.logs.get(epoch).is_some_and(|(theirs, _)| theirs.starts_with(log));
         ensure(matches, || format!("logs do not match: member {id} has {log:?}"))?;
-        // That of a learner may begin after its donor's checkpoint.
+        // A learner's history may start after its donor's checkpoint.
         let is_told = history.epoch_of(member.last()).map_or(member.standing != Standing::Voter, |told| told == *epoch);
         ensure(is_told, || format!("logs do not match their history: member {id} has {log:?} and {history:?}"))
     }
@@ -84,7 +84,7 @@ impl World {
         Ok(answer)
     }
 
-    /// Whether a member is a voter that nobody is about to build anew.
+    /// Returns true if the member is a voter and no rebuild of it is pending.
     pub(super) fn stays_voter(&self, member: usize) -> bool {
         let theirs = &self.members[member];
         let mut heeded = self.runtimes.iter().filter(|runtime| runtime.driver.epoch() >= theirs.promised);
@@ -93,12 +93,13 @@ impl World {
             && !heeded.any(|runtime| runtime.is(member, Progress::is_rebuilding))
     }
 
-    /// Whether those members are a quorum of a seal.
+    /// Returns true if the members that satisfy `counts` form a seal quorum.
     pub(super) fn can_seal(rule: &Rule, counts: impl Fn(usize) -> bool) -> bool {
         rule.members.iter().filter(|member| counts(member.0 as usize)).count() >= rule.seal_quorum()
     }
 
-    /// A driver has decided to build a voter anew: another driver can begin meanwhile, unless this one could not help it or could not know.
+    /// Checks that another driver could still start after a driver decided to rebuild a voter. The check is waived if
+    /// the driver had no alternative or had outdated information.
     pub(super) fn check_given_up(&mut self, at: usize, is_unaware: bool) -> Result<(), String> {
         self.counts.given_up += 1;
         let runtime = &self.runtimes[at];
@@ -111,12 +112,12 @@ impl World {
             || !runtime.driver.has_quorum()
             || runtime.driver.epoch() < self.epoch
             || (0..SITES).any(is_mistaken);
-        ensure(is_excused || can_seal(&self.stored), || "a voter is given up that the next driver needs".into())?;
+        ensure(is_excused || can_seal(&self.stored), || "a voter that the next driver needs is being rebuilt".into())?;
         self.was_exposed |= is_excused;
         Ok(())
     }
 
-    /// What is not yet as it has to be when nothing has gone wrong for a while.
+    /// Returns a description of why the group has not converged yet, or `None` if it has.
     pub(super) fn unsettled(&self, committed_before: usize) -> Option<String> {
         let driver = &self.runtimes.last()?.driver;
         let committed = &self.record.committed;
@@ -124,12 +125,12 @@ impl World {
             return Some("the group does not commit".into());
         }
         if self.stored != self.wanted || *driver.rule() != self.wanted {
-            return Some("the rule is not changed".into());
+            return Some("the configuration change did not complete".into());
         }
         (0..SITES).filter(|id| self.stored.members.contains(&site(*id))).find_map(|id| {
             let member = &self.members[id];
             if member.standing != Standing::Voter || member.differs || member.log != *committed {
-                return Some(format!("member {id} is no sound voter with the whole log"));
+                return Some(format!("member {id} is not a healthy voter with the complete log"));
             }
             (member.trimmed < member.last()).then(|| format!("member {id} does not trim"))
         })

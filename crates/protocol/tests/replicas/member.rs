@@ -1,14 +1,14 @@
-//! A member of a group: a store that carries requests out.
+//! A simulated group member: a store that executes requests.
 //!
-//! A batch is known by its index and its epoch, so a log is a list of epochs. The list begins at 1 whatever was trimmed: what is before the checkpoint stands
-//! for the rows.
+//! A batch is identified by its index and epoch, so a log is a list of epochs. The list always starts at index 1, even
+//! after trimming. The entries up to the checkpoint represent the rows.
 //!
-//! Invariant: a request that was given up is carried out before the next seal, or never.
+//! Invariant: an abandoned request is executed before the next seal or never.
 
 use super::Broken;
 use atoll_protocol::group::{Answer, Epoch, History, Index, MemberLog, Request, Standing};
 
-/// A request on its way.
+/// A request in flight, with its epoch and data.
 #[derive(Clone, Debug)]
 pub(crate) struct Order {
     pub(crate) epoch: Epoch,
@@ -25,17 +25,17 @@ pub(crate) struct Member {
     pub(crate) log: Vec<Epoch>,
     pub(crate) trimmed: Index,
     pub(crate) checkpoint: Index,
-    /// Its rows are damaged: it applies nothing.
+    /// True if the member's rows are corrupt. It then applies no batches.
     pub(crate) differs: bool,
     pub(crate) is_down: bool,
-    /// What was given up, and may yet be carried out.
+    /// Abandoned requests that may still be executed.
     pub(crate) late: Vec<Order>,
-    /// So many batches at the end of the log are not on its disk.
+    /// The number of batches at the end of the log that are not on disk.
     unflushed: usize,
 }
 
 impl Member {
-    /// One of a new group.
+    /// Creates a member of a new group.
     pub(crate) fn voter() -> Member {
         Member { standing: Standing::Voter, ..Member::default() }
     }
@@ -51,7 +51,7 @@ impl Member {
         self.unflushed = 0;
     }
 
-    /// The first step of a `Rebuild`.
+    /// Discards the member's data, as the first step of a `Rebuild`.
     pub(crate) fn clear(&mut self) {
         *self = Member { promised: self.promised, late: std::mem::take(&mut self.late), ..Member::default() };
     }

@@ -1,8 +1,10 @@
-//! A replica group: members, the drivers of several epochs, and the place where the rule is stored.
+//! A simulation of a replica group: its members, the drivers of several epochs, and the storage for the configuration.
 //!
-//! There is no time: at each step one thing happens, so anything may be late by any number of steps. All choices come from one generator, so a seed is a run.
+//! The simulation has no clock. One event happens per step, so anything may be delayed by any number of steps. All
+//! choices come from one random generator, so a seed determines the whole run.
 //!
-//! Invariant: what [`atoll_protocol::group`] relies on holds unless it is [`Broken`], and no more members lose their data than a rule allows.
+//! Invariant: the assumptions of [`atoll_protocol::group`] hold unless an [`InjectedBug`] violates them. No more
+//! members lose their data than the configuration tolerates.
 
 mod checks;
 mod member;
@@ -15,14 +17,14 @@ use checks::Record;
 use member::Member;
 use runtime::{Hop, Runtime};
 
-/// One more than the greatest group has, so that any can change its members.
+/// One more than the size of the largest group, so that every group can replace a member.
 const SITES: usize = 8;
 
 fn site(member: usize) -> SiteId {
     SiteId(member as u32)
 }
 
-/// What may go wrong in a run. Chances are in a thousand: hops, or steps.
+/// The faults to inject. Probabilities are in thousandths, per message or per step.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
     pub(crate) loss: usize,
@@ -31,34 +33,34 @@ pub(crate) struct Faults {
     pub(crate) wipes: usize,
     pub(crate) damages: usize,
     pub(crate) expiries: usize,
-    /// New drivers.
+    /// Probability of starting a new driver.
     pub(crate) epochs: usize,
-    /// Of a thousand new drivers, so many want another rule.
+    /// Probability that a new driver wants a different configuration.
     pub(crate) changes: usize,
     pub(crate) broken: Broken,
 }
 
-/// What does not keep to the protocol, to see that it is found out.
+/// A deliberately injected protocol violation, used to verify that the checks detect it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Broken {
     #[default]
     Nothing,
-    /// What t + 1 voters have is committed, without a batch of the driver's epoch.
+    /// Batches on t + 1 voters count as committed even without a batch of the driver's epoch.
     OlderEpochsCounted,
-    /// n − t − 1 members let a driver begin.
+    /// A driver starts with only n − t − 1 sealed members.
     SealTooSmall,
-    /// A member flushes batches with the next request.
+    /// A member acknowledges batches but flushes them only with the next request.
     AcknowledgedEarly,
-    /// A member keeps all that is not beyond the driver's last batch.
+    /// A member retains all batches up to the driver's last index, regardless of their epochs.
     AlignedByIndex,
     LearnerCounted,
     BlankCounted,
-    /// The new rule is stored as soon as the old one has committed something.
+    /// The new configuration is stored as soon as the old one has committed a batch.
     NoJointPhase,
     OlderEpochAccepted,
 }
 
-/// What happened.
+/// Statistics of simulation runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) runs: u64,
@@ -67,11 +69,11 @@ pub(crate) struct Counts {
     pub(crate) trimmed: u64,
     pub(crate) wiped: u64,
     pub(crate) differed: u64,
-    /// Voters that were to be built anew.
+    /// Voters that were scheduled for a rebuild.
     pub(crate) given_up: u64,
     pub(crate) admitted: u64,
     pub(crate) rules: u64,
-    /// Runs in which a driver ended while it could not but have too few voters for the next.
+    /// Runs in which a driver stopped after it had to leave too few voters for the next one.
     pub(crate) closed: u64,
 }
 
@@ -106,14 +108,14 @@ pub(crate) struct World {
     faults: Faults,
     is_traced: bool,
     members: [Member; SITES],
-    /// By epoch.
+    /// The drivers in epoch order.
     runtimes: Vec<Runtime>,
-    /// The latest.
+    /// The latest epoch.
     epoch: Epoch,
     stored: Rule,
     wanted: Rule,
     record: Record,
-    /// A driver has had to leave fewer voters than a seal needs.
+    /// True if a driver had to leave fewer voters than a seal quorum.
     was_exposed: bool,
     counts: Counts,
 }
@@ -140,7 +142,7 @@ impl World {
         world
     }
 
-    /// Lets things go wrong.
+    /// Runs the simulation with fault injection.
     pub(crate) fn suffer(&mut self) -> Result<(), String> {
         for _ in 0..self.rng.between(500, 3000) {
             self.disturb()?;
@@ -149,9 +151,9 @@ impl World {
         Ok(())
     }
 
-    /// Lets nothing go wrong any more, until all is well.
+    /// Runs the simulation without faults until the group has converged.
     pub(crate) fn settle(mut self) -> Result<Counts, String> {
-        self.say(|| "nothing goes wrong any more".into());
+        self.say(|| "fault injection stopped".into());
         self.faults = Faults::default();
         for member in &mut self.members {
             member.is_down = false;
@@ -163,7 +165,7 @@ impl World {
         let before = self.record.committed.len();
         let mut wrong = String::new();
         for _ in 0..300 {
-            // A group without clients has to settle as well.
+            // The group must also converge without client traffic.
             let latest = self.runtimes.len() - 1;
             let driver = &self.runtimes[latest].driver;
             if driver.committed() == 0 || driver.last() <= before as u64 {
@@ -189,7 +191,7 @@ impl World {
         }
     }
 
-    /// One step of one driver.
+    /// Executes one step of one driver.
     fn work(&mut self, has_clients: bool) -> Result<(), String> {
         if self.runtimes.last().is_some_and(|runtime| runtime.driver.is_over()) {
             self.begin();
@@ -211,13 +213,13 @@ impl World {
         }
     }
 
-    /// A new driver begins. An earlier one may not know of it.
+    /// Starts a new driver. Earlier drivers may keep running.
     fn begin(&mut self) {
         if self.rng.chance(self.faults.changes) {
             self.wanted = self.another_rule();
         }
         self.epoch += 1;
-        self.say(|| format!("driver {} begins with {:?}, and wants {:?}", self.epoch, self.stored, self.wanted));
+        self.say(|| format!("driver {} starts with {:?} and wants {:?}", self.epoch, self.stored, self.wanted));
         let more = usize::from(self.faults.broken == Broken::SealTooSmall);
         let given = |rule: &Rule| Rule { failures: rule.failures + more, ..rule.clone() };
         let mut runtime = Runtime::new(self.epoch, given(&self.stored), given(&self.wanted));
@@ -232,7 +234,7 @@ impl World {
         }
     }
 
-    /// A driver crashes. What it has sent may still arrive.
+    /// Crashes a driver. Its requests in flight may still arrive.
     fn end(&mut self, at: usize) {
         for (link, member) in self.runtimes.remove(at).links.into_iter().zip(&mut self.members) {
             if let Hop::Out(order) = link.hop {
@@ -273,7 +275,7 @@ impl World {
             self.wipe(member);
         }
         if self.rng.chance(damages) && self.can_lose(member) && !self.members.iter().any(|member| member.differs) {
-            self.say(|| format!("member {member} differs"));
+            self.say(|| format!("member {member} diverges"));
             self.members[member].differs = true;
         }
         if self.rng.chance(epochs) {
@@ -282,13 +284,13 @@ impl World {
         let theirs = &mut self.members[member];
         if !theirs.late.is_empty() && !theirs.is_down && self.rng.chance(300) {
             let order = theirs.late.swap_remove(self.rng.below(theirs.late.len()));
-            self.say(|| format!("member {member} is late with {order:?}"));
+            self.say(|| format!("member {member} executes delayed {order:?}"));
             self.carry_out(member, &order)?;
         }
         Ok(())
     }
 
-    /// Whether the rules allow for one more loss.
+    /// Returns true if both configurations tolerate the loss of this member.
     fn can_lose(&self, member: usize) -> bool {
         let is_left = |other: usize| other != member && self.stays_voter(other) && !self.members[other].differs;
         World::can_seal(&self.stored, is_left) && World::can_seal(&self.wanted, is_left)

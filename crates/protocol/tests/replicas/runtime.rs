@@ -1,7 +1,7 @@
-//! What runs a [`Driver`]: it sends what that asks for, and brings the answers, one hop at a step.
+//! A simulated runtime for a [`Driver`]. It sends the driver's requests and delivers the responses, one hop per step.
 //!
-//! Invariant: it does what the documentation of [`Driver`] asks for and no more, unless it is [`Broken`]. So it has no batch in memory but its own that are not
-//! committed.
+//! Invariant: the runtime does exactly what the documentation of [`Driver`] requires, unless a bug is injected
+//! ([`Broken`]). It therefore has only its own uncommitted batches in memory.
 
 use super::member::Order;
 use super::{Broken, SITES, World, site};
@@ -12,22 +12,22 @@ pub(crate) struct Runtime {
     pub(crate) wanted: Rule,
     pub(crate) links: [Link; SITES],
     pub(crate) is_asleep: bool,
-    /// Its first batch, once it has read the adopted log and proposed that.
+    /// The index of the driver's first batch, once the runtime has read the adopted log and proposed that batch.
     opening: Option<Index>,
-    /// The rule is stored, and the driver is yet to hear of it.
+    /// True if the configuration is stored but the driver has not been notified yet.
     has_stored: bool,
 }
 
-/// Between a driver and a member.
+/// The connection between a driver and a member.
 #[derive(Default)]
 pub(crate) struct Link {
     pub(crate) is_cut: bool,
     pub(crate) hop: Hop,
-    /// The member's log as the last seal found it.
+    /// The member's log at the time of the last seal.
     sealed: Vec<Epoch>,
-    /// A checkpoint that the driver is yet to hear of.
+    /// A checkpoint that has not been reported to the driver yet.
     checkpoint: Option<Index>,
-    /// The driver was told that the member differs.
+    /// True if the member's divergence was reported to the driver.
     has_told: bool,
 }
 
@@ -49,13 +49,13 @@ impl Runtime {
         self.driver.progress(site(member)).is_some_and(what)
     }
 
-    /// Up to where it tells clients that the log is committed.
+    /// Returns the commit index that the runtime reports to clients.
     pub(crate) fn committed(&self, broken: Broken) -> Index {
         let rule = self.driver.rule();
         let matched = |member| self.driver.progress(member).filter(|p| p.votes()).map_or(0, |p| p.matched);
         match broken {
             Broken::OlderEpochsCounted => rule.reached(matched),
-            // The driver was given t + 1.
+            // The driver was configured with t + 1 instead of t.
             Broken::SealTooSmall => {
                 let reached = Rule { failures: rule.failures - 1, ..rule.clone() }.reached(matched);
                 self.opening.filter(|opening| reached >= *opening).map_or(0, |_| reached)
@@ -66,7 +66,7 @@ impl Runtime {
 }
 
 impl World {
-    /// Takes the conversation of a driver with a member one hop further.
+    /// Advances the exchange between a driver and a member by one hop.
     pub(super) fn converse(&mut self, at: usize, member: usize) -> Result<(), String> {
         let hop = match std::mem::take(&mut self.runtimes[at].links[member].hop) {
             Hop::Idle => self.send(at, member),
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// Whether a driver can read at a member.
+    /// Returns true if the driver can read from the member.
     fn can_read(&self, at: usize, member: usize) -> bool {
         let (runtime, theirs) = (&self.runtimes[at], &self.members[member]);
         !runtime.links[member].is_cut && !theirs.is_down && theirs.promised == runtime.driver.epoch()
@@ -121,7 +121,7 @@ impl World {
         driver.history()?.epoch_of(index).filter(|expected| *expected == epoch)
     }
 
-    /// The rows of a donor.
+    /// Returns the rows of the best donor, if there is one.
     fn rows(&self, at: usize) -> Option<Vec<Epoch>> {
         let follows = |member: &usize| self.runtimes[at].is(*member, Progress::follows) && self.can_read(at, *member);
         let donors = (0..SITES).filter(follows).map(|member| &self.members[member]);
@@ -163,7 +163,7 @@ impl World {
         self.tell(at, |driver| driver.answered(site(member), request, answer))
     }
 
-    /// Tells a driver something, and looks at what it makes of it.
+    /// Passes an input to a driver and checks the resulting state.
     fn tell(&mut self, at: usize, input: impl FnOnce(&mut Driver)) -> Result<(), String> {
         let runtime = &mut self.runtimes[at];
         let had_adopted = runtime.driver.adopted_from().is_some();
@@ -178,7 +178,7 @@ impl World {
         self.record.committed(epoch, runtime.committed(self.faults.broken))?;
         let is_given_up = |member: usize| !was_rebuilding[member] && runtime.is(member, Progress::is_rebuilding);
         let voter = (0..SITES).find(|member| self.members[*member].standing == Standing::Voter && is_given_up(*member));
-        // The answer to an `Admit` may still be on its way.
+        // The response to an `Admit` may still be in flight.
         let is_admitting = |member: usize| !was_voter[member] && !matches!(runtime.links[member].hop, Hop::Idle);
         voter.map(is_admitting).map_or(Ok(()), |is_unaware| self.check_given_up(at, is_unaware))
     }
@@ -198,7 +198,7 @@ impl World {
         Ok(())
     }
 
-    /// Tells of a member that has nothing to do and is out of reach.
+    /// Reports an idle member to the driver if it is unreachable.
     fn probe(&mut self, at: usize, member: usize) -> Result<(), String> {
         let runtime = &self.runtimes[at];
         let is_idle = matches!(runtime.links[member].hop, Hop::Idle) && runtime.driver.next(site(member)).is_none();
@@ -209,7 +209,7 @@ impl World {
         }
     }
 
-    /// Has a member apply some of what is committed.
+    /// Makes a member apply some of the committed batches.
     pub(super) fn apply(&mut self, at: usize, member: usize) -> Result<(), String> {
         self.report(at, member);
         let runtime = &self.runtimes[at];
@@ -247,7 +247,7 @@ impl World {
         self.tell(at, |driver| driver.differs(site(member)))
     }
 
-    /// Takes a change of the rule one step further.
+    /// Advances a configuration change by one step.
     pub(super) fn change_rule(&mut self, at: usize) -> Result<(), String> {
         let runtime = &mut self.runtimes[at];
         if std::mem::take(&mut runtime.has_stored) {
@@ -264,7 +264,7 @@ impl World {
             self.stored = rule.clone();
             runtime.has_stored = true;
             self.counts.rules += 1;
-            self.say(|| "the rule is stored".into());
+            self.say(|| "configuration stored".into());
         }
         Ok(())
     }

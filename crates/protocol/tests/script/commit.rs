@@ -1,7 +1,8 @@
-//! Scripts about [`Commit`].
+//! The script adapter for [`Commit`].
 //!
-//! `begin 1 2:reads 3:validated 4:bare 5:log 6:ledger`: participants; plain ones wrote and can prepare. Bare ones cannot; `log` holds the
-//! coordinator's log, `ledger` cannot prepare but has a ledger of its own.
+//! `begin 1 2:reads 3:validated 4:bare 5:log 6:ledger` lists the participants. One without a suffix wrote and can
+//! prepare. `bare` cannot prepare, `log` stores the coordinator's log, and `ledger` cannot prepare but has its own
+//! ledger.
 
 use super::{error, participant, pause, transaction};
 use atoll_model::ParticipantId;
@@ -20,7 +21,7 @@ impl super::Subject for Subject {
         if verb == "begin" {
             return self.begin(rest);
         }
-        let machine = self.machine.as_mut().ok_or("begin first")?;
+        let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
         if verb == "gid" {
             return Ok(vec![machine.gid(participant(Some(rest))?).to_string()]);
         }
@@ -65,7 +66,7 @@ fn taking_part(word: &str) -> Result<Participant, String> {
         "bare" => (Work::Wrote, false, Records::Nowhere),
         "log" => (Work::Wrote, true, Records::Log),
         "ledger" => (Work::Wrote, false, Records::Ledger),
-        _ => return Err(format!("{word}: what does it do?")),
+        _ => return Err(format!("{word}: unknown participant kind")),
     };
     Ok(Participant { id: participant(Some(id))?, work, prepares, records })
 }
@@ -80,7 +81,7 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
         ("aborted", _) => about(Input::Aborted),
         ("missing", _) => about(Input::Missing),
         ("refused", _) => {
-            let (id, why) = rest.split_once(' ').ok_or("why?")?;
+            let (id, why) = rest.split_once(' ').ok_or("missing error")?;
             Ok(Input::Refused(participant(Some(id))?, error(why)?))
         }
         ("admitted", "") => Ok(Input::Admitted),
@@ -88,8 +89,8 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
         ("log", "lost") => Ok(Input::LogLost),
         ("log", "has it") => Ok(Input::LogHas(true)),
         ("log", "has it not") => Ok(Input::LogHas(false)),
-        ("log", _) => Ok(Input::LogRefused(error(rest.strip_prefix("refused ").ok_or("log what?")?)?)),
+        ("log", _) => Ok(Input::LogRefused(error(rest.strip_prefix("refused ").ok_or("unknown log input")?)?)),
         ("cancel", "") => Ok(Input::Cancel),
-        _ => Err("no such input".into()),
+        _ => Err("unknown input".into()),
     }
 }

@@ -1,13 +1,16 @@
-//! Scripts about nominations and about [`Holder`], the latter with a [`Fence`] beside it that guards what holders change.
+//! The script adapter for nominations and for [`Holder`], together with a [`Fence`] that guards the holder's actions.
 //!
-//! `candidate 2 alive at 1.7 up 1h crashes 0 apply 100us load 0 trips 1=300us,3=2ms`: facts; what is left out is usual.
-//! `nominate seer quorum 2 sitting 1 without 3 random 7`: a nomination of those candidates.
-//!
-//! `stand 200ms`, `nominated 3` and `nobody` answer the last question, or, with `to 1` behind them, that one.
-//!
-//! `begin 1-1`: the holder machine of node 1, run 1. `applied 2.5 of 1-3 by 2-1`: the register, as the machine writes it. `taken`: the last proposal was applied.
-//! `act` asks the machine whether it holds an epoch, and has the fence admit something in its name. `act in 3` goes to the fence alone: it is what
-//! was begun earlier and arrives now. `+5s` plays all alarms up to then; in `pause 5s` the process sleeps.
+//! - `candidate 2 alive at 1.7 up 1h crashes 0 apply 100us load 0 trips 1=300us,3=2ms` defines a candidate. Omitted
+//!   attributes have defaults.
+//! - `nominate seer quorum 2 sitting 1 without 3 random 7` makes a nomination among the candidates.
+//! - `stand 200ms`, `nominated 3` and `nobody` respond to the last nomination request, or to request 1 if followed by
+//!   `to 1`.
+//! - `begin 1-1` creates the state machine for incarnation 1 of node 1.
+//! - `applied 2.5 of 1-3 by 2-1` applies a register value, in the format that the state machine prints. `taken` applies
+//!   the last proposal.
+//! - `act` sends an action through the fence if the node holds an epoch. `act in 3` sends one directly to the fence, as
+//!   if it had been delayed since epoch 3.
+//! - `+5s` advances the time and fires all timers. `pause 5s` advances the time with the process paused.
 
 use super::{incarnation, parse, pause};
 use atoll_model::NodeId;
@@ -54,7 +57,7 @@ impl super::Subject for Subject {
         }
         let input = match verb {
             "pause" => {
-                self.now = self.now + pause(&format!("+{rest}")).ok_or("how long?")?;
+                self.now = self.now + pause(&format!("+{rest}")).ok_or("invalid pause duration")?;
                 Input::Tick
             }
             "applied" => Input::Applied(register(rest)?),
@@ -63,7 +66,7 @@ impl super::Subject for Subject {
             "handover" => Input::HandOver(incarnation(rest)?),
             "caught" => Input::CaughtUp(incarnation(rest)?),
             "broken" => Input::BrokenOff(parse(rest.split(' ').next())?),
-            _ => return Err("no such input".into()),
+            _ => return Err("unknown input".into()),
         };
         self.step(input)
     }
@@ -75,7 +78,7 @@ impl super::Subject for Subject {
 
 impl Subject {
     fn step(&mut self, input: Input) -> Result<Vec<String>, String> {
-        let effects = self.machine.as_mut().ok_or("begin first")?.step(self.now, input);
+        let effects = self.machine.as_mut().ok_or("the script must start with \"begin\"")?.step(self.now, input);
         for effect in &effects {
             if let Effect::Propose(proposal) = effect {
                 self.proposed = Some(*proposal);
@@ -96,7 +99,7 @@ impl Subject {
         };
         Ok(match verb {
             "stand" => {
-                let stands_after = Some(time(what.ok_or("after which time?")?)?);
+                let stands_after = Some(time(what.ok_or("missing delay")?)?);
                 Input::Nominated { question, nominee: Some(NodeId(1)), stands_after }
             }
             "nominated" => Input::Nominated { question, nominee: Some(NodeId(parse(what)?)), stands_after: None },
@@ -117,7 +120,7 @@ impl Subject {
     fn act(&mut self, rest: &str) -> Result<Vec<String>, String> {
         let epoch = match rest.strip_prefix("in ") {
             Some(epoch) => Some(parse(Some(epoch))?),
-            None => self.machine.as_ref().ok_or("begin first")?.holds(self.now),
+            None => self.machine.as_ref().ok_or("the script must start with \"begin\"")?.holds(self.now),
         };
         let Some(epoch) = epoch else { return Ok(vec!["is not the holder".into()]) };
         Ok(vec![match self.fence.admit(epoch) {
@@ -147,7 +150,7 @@ impl Subject {
     }
 }
 
-/// `2.5 of 1-3 by 2-1`
+/// Parses a register value such as `2.5 of 1-3 by 2-1`.
 fn register(text: &str) -> Result<Register, String> {
     let (count, holder) = text.split_once(" of ").ok_or("epoch.renewal of node-run")?;
     let (epoch, renewal) = count.split_once('.').ok_or("epoch.renewal")?;
@@ -182,7 +185,7 @@ fn candidate(text: &str) -> Result<Candidate, String> {
     })
 }
 
-/// `300us`, `2ms`, `3s`, `1h`
+/// Parses a duration such as `300us`, `2ms`, `3s` or `1h`.
 fn time(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(char::is_alphabetic);
     let number: u64 = parse(Some(digits))?;
@@ -191,6 +194,6 @@ fn time(text: &str) -> Result<Duration, String> {
         "ms" => Ok(Duration::from_millis(number)),
         "s" => Ok(Duration::from_secs(number)),
         "h" => Ok(Duration::from_secs(number * 3600)),
-        _ => Err(format!("{text}: us, ms, s or h")),
+        _ => Err(format!("{text}: unit must be us, ms, s or h")),
     }
 }

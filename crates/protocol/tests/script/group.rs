@@ -1,9 +1,12 @@
-//! Scripts about the [`Driver`] of a group's log.
+//! The script adapter for the [`Driver`] of a group's log.
 //!
-//! `begin 2 with 1,2,3 t 1`: the driver of epoch 2, with the stored rule; `for 1,2,4 t 1` may follow, the one that is wanted. `1,2 done`: members answer what
-//! they were asked last. `1 voter 1 1 2`: the answer to a seal, with the epoch of each batch; `1 voter 1 1 | 2` has trimmed the first two.
+//! - `begin 2 with 1,2,3 t 1` creates the driver of epoch 2 with the stored configuration. An optional `for 1,2,4 t 1`
+//!   gives the wanted one.
+//! - `1,2 done` makes members respond to their last request.
+//! - `1 voter 1 1 2` responds to a seal with the epoch of each batch. In `1 voter 1 1 | 2`, the first two batches are
+//!   trimmed.
 //!
-//! Each member that has no request under way is given the next one at once.
+//! Each member without a request in flight gets its next request immediately.
 
 use super::parse;
 use atoll_model::SiteId;
@@ -16,7 +19,7 @@ pub(super) struct Subject {
     driver: Option<Driver>,
     members: BTreeSet<SiteId>,
     under_way: BTreeMap<SiteId, Request>,
-    /// What was true of the driver after the last line: only news is told.
+    /// The driver's state after the previous line, so that only changes are printed.
     facts: Vec<String>,
 }
 
@@ -34,7 +37,7 @@ impl super::Subject for Subject {
         } else {
             said.extend(self.tell(&words)?);
         }
-        let driver = self.driver.as_ref().ok_or("begin first")?;
+        let driver = self.driver.as_ref().ok_or("the script must start with \"begin\"")?;
         let facts = facts(driver);
         said.extend(facts.iter().filter(|fact| !self.facts.contains(fact)).cloned());
         self.facts = facts;
@@ -58,7 +61,7 @@ impl super::Subject for Subject {
 
 impl Subject {
     fn tell(&mut self, words: &[&str]) -> Result<Option<String>, String> {
-        let driver = self.driver.as_mut().ok_or("begin first")?;
+        let driver = self.driver.as_mut().ok_or("the script must start with \"begin\"")?;
         match words {
             ["propose"] => {
                 return Ok(Some(driver.propose().map_or("refused".into(), |index| format!("batch {index}"))));
@@ -80,13 +83,14 @@ impl Subject {
                         ["differs"] => driver.differs(member),
                         ["unreachable"] => driver.answered(member, &Request::Seal, Answer::Failed),
                         _ => {
-                            let request = self.under_way.remove(&member).ok_or("it was not asked")?;
+                            let request =
+                                self.under_way.remove(&member).ok_or("the member has no request in flight")?;
                             driver.answered(member, &request, answer(&request, news)?);
                         }
                     }
                 }
             }
-            [] => return Err("no such input".into()),
+            [] => return Err("unknown input".into()),
         }
         Ok(None)
     }
@@ -101,10 +105,10 @@ fn answer(request: &Request, words: &[&str]) -> Result<Answer, String> {
         (Request::Seal, ["blank"]) => sealed(Standing::Blank, &[]),
         (Request::Append { first, last }, ["has", index]) => match parse(Some(index))? {
             index if (*first..=*last).contains(&index) => Ok(Answer::Appended(index)),
-            _ => Err(format!("it was asked to {}", text(request))),
+            _ => Err(format!("response does not match request \"{}\"", text(request))),
         },
         (Request::Align { .. } | Request::Trim(_) | Request::Admit | Request::Rebuild(_), ["done"]) => Ok(Answer::Done),
-        _ => Err(format!("it was asked to {}", text(request))),
+        _ => Err(format!("response does not match request \"{}\"", text(request))),
     }
 }
 

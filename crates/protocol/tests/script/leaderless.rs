@@ -1,8 +1,13 @@
-//! The decisions of the copy at site 1. A clock is `1:5,2:7`, or `-`.
+//! The script adapter for the decisions of the leaderless replica at site 1. A clock is written as `1:5,2:7`, or `-` if
+//! it is empty.
 //!
-//! `own ROLE CLOCK [floor CLOCK] [horizon CLOCK] [log CLOCK]` says how far it is, `place PLACE` what it is meant to be, `heard SITE PLACE ROLE CLOCK …` the same of another
-//! one (`unfollowed` at the end: not by the topology). `next` asks what it does, `forget TIME` what it may forget. `write QUORUM COPIES [SPARE]` begins a write (`2,!3`: 3 is down),
-//! `has SITE` and `fails SITE` answer.
+//! - `own ROLE CLOCK [floor CLOCK] [horizon CLOCK] [log CLOCK]` sets the replica's state, and `place PLACE` its status
+//!   in the catalog.
+//! - `heard SITE PLACE ROLE CLOCK …` sets both for a peer. A trailing `unfollowed` means that the topology does not
+//!   allow pulling from it.
+//! - `next` prints the next action, and `forget TIME` prints what may be garbage-collected.
+//! - `write QUORUM COPIES [SPARE]` starts a write. In `2,!3`, site 3 is down. `has SITE` and `fails SITE` are the
+//!   responses.
 
 use super::parse;
 use atoll_model::SiteId;
@@ -53,11 +58,11 @@ impl super::Subject for Subject {
                     .collect());
             }
             [answer @ ("has" | "fails"), other] => {
-                let acks = self.acks.as_mut().ok_or("no write")?;
+                let acks = self.acks.as_mut().ok_or("no write is in progress")?;
                 let asked = acks.answered(site(other)?, *answer == "has").map(|site| ask(site, true));
                 return Ok(asked.into_iter().chain(outcome(acks)).collect());
             }
-            _ => return Err("not understood".into()),
+            _ => return Err("unknown input".into()),
         }
         Ok(vec![])
     }
@@ -71,8 +76,10 @@ impl Subject {
     fn next(&self) -> String {
         match next(OWN, self.place.unwrap_or(Place::Serving), &self.own, &self.others) {
             Some(Next::Ask(site, Asked::Since(clock))) => format!("ask {site} for all since {}", text(&clock)),
-            Some(Next::Ask(site, asked)) => format!("ask {site} for {asked:?}").to_lowercase(),
-            Some(other) => format!("{other:?}").to_lowercase(),
+            Some(Next::Ask(site, Asked::Everything)) => format!("ask {site} for everything"),
+            Some(Next::Ask(site, Asked::Log)) => format!("ask {site} for log"),
+            Some(Next::Void) => "void".into(),
+            Some(Next::Discard) => "discard".into(),
             None => "nothing".into(),
         }
     }
@@ -96,14 +103,21 @@ fn site(word: &str) -> Result<SiteId, String> {
 }
 
 fn place(word: &str) -> Result<Place, String> {
-    let places = [Place::Serving, Place::Joining, Place::Outside];
-    places.into_iter().find(|place| format!("{place:?}").eq_ignore_ascii_case(word)).ok_or_else(|| "a place".into())
+    let places = [("serving", Place::Serving), ("joining", Place::Joining), ("outside", Place::Outside)];
+    places
+        .into_iter()
+        .find_map(|(name, status)| name.eq_ignore_ascii_case(word).then_some(status))
+        .ok_or_else(|| "invalid allocation status".into())
 }
 
 fn standing(words: &[&str]) -> Result<Standing, String> {
-    let [role, own, rest @ ..] = words else { return Err("a role and a clock".into()) };
-    let roles = [Role::Untouched, Role::Whole, Role::StandIn, Role::Void];
-    let role = roles.into_iter().find(|known| format!("{known:?}").eq_ignore_ascii_case(role)).ok_or("a role")?;
+    let [role, own, rest @ ..] = words else { return Err("expected a role and a clock".into()) };
+    let roles =
+        [("untouched", Role::Untouched), ("whole", Role::Whole), ("standin", Role::StandIn), ("void", Role::Void)];
+    let role = roles
+        .into_iter()
+        .find_map(|(name, value)| name.eq_ignore_ascii_case(role).then_some(value))
+        .ok_or("invalid role")?;
     let named =
         |name: &str, otherwise| clock(rest.chunks(2).find(|pair| pair[0] == name).map_or(otherwise, |pair| pair[1]));
     let (floor, horizon, logged_since) = (named("floor", "-")?, named("horizon", own)?, named("log", "-")?);

@@ -1,8 +1,9 @@
-//! Scripts about [`Membership`]: one node, and what it hears.
+//! The script adapter for the [`Membership`] of one node.
 //!
-//! Nodes listen at `n1`, `n2` and so on. `2/1.0 ping: 3 suspect 1.0` is a message of node 2, in its run 1 with no refutation, which says that node 3 is suspected.
-//! Words before that change the message: `cluster b`, `versions 3-4`, `at n9` (the sender's address), `left`. `+5s` plays all alarms up to then; in `pause 5s`
-//! the node sleeps through them.
+//! Nodes have the addresses `n1`, `n2` and so on. `2/1.0 ping: 3 suspect 1.0` is a message from incarnation 1 of node
+//! 2, with no refutations, which reports node 3 as suspect. These prefixes modify a message: `cluster b`,
+//! `versions 3-4`, `at n9` (the sender's address) and `left`. `+5s` advances the time and fires all timers. `pause 5s`
+//! advances the time with the node paused.
 
 use super::{CLUSTER, incarnation, parse, pause};
 use atoll_model::{ClusterId, NodeId};
@@ -31,12 +32,12 @@ impl super::Subject for Subject {
         if let Some(time) = pause(line) {
             return self.play(self.now + time);
         }
-        let machine = self.machine.as_mut().ok_or("begin first")?;
+        let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
         let node = || parse(Some(rest)).map(NodeId);
         let input = match verb {
             "view" => return Ok(view(machine, self.now)),
             "pause" => {
-                self.now = self.now + pause(&format!("+{rest}")).ok_or("how long?")?;
+                self.now = self.now + pause(&format!("+{rest}")).ok_or("invalid pause duration")?;
                 Input::Tick
             }
             "join" => Input::Join(rest.split(' ').map(|word| Address(word.into())).collect()),
@@ -44,7 +45,7 @@ impl super::Subject for Subject {
             "remove" => Input::Remove(node()?),
             "absent" => Input::Absent(node()?),
             "took" => {
-                let (node, micros) = rest.split_once(' ').ok_or("node and microseconds")?;
+                let (node, micros) = rest.split_once(' ').ok_or("expected a node and microseconds")?;
                 Input::RoundTrip(NodeId(parse(Some(node))?), Duration::from_micros(parse(Some(micros))?))
             }
             "tell" => Input::Tell(Told { lag: Duration::from_millis(parse(Some(rest))?), ..Told::default() }),
@@ -60,7 +61,7 @@ impl super::Subject for Subject {
 
 impl Subject {
     fn play(&mut self, until: Time) -> Result<Vec<String>, String> {
-        let machine = self.machine.as_mut().ok_or("begin first")?;
+        let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
         let mut out = vec![];
         while let Some(alarm) = machine.wake_at().filter(|alarm| *alarm <= until) {
             self.now = alarm.max(self.now);
@@ -92,9 +93,9 @@ fn message(line: &str) -> Result<Message, String> {
     let mut words = head.split(' ');
     let (mut cluster, mut versions, mut at, mut left) = (CLUSTER, Versions { newest: 1, oldest: 1 }, None, false);
     let sender = loop {
-        match words.next().ok_or("no such input")? {
+        match words.next().ok_or("unknown input")? {
             "cluster" => {
-                let word = words.next().ok_or("which cluster?")?;
+                let word = words.next().ok_or("missing cluster ID")?;
                 cluster = ClusterId(u64::from_str_radix(word, 16).map_err(|e| e.to_string())?);
             }
             "versions" => {
@@ -106,7 +107,7 @@ fn message(line: &str) -> Result<Message, String> {
             sender => break sender,
         }
     };
-    let (node, run) = sender.split_once('/').ok_or("no such input")?;
+    let (node, run) = sender.split_once('/').ok_or("unknown input")?;
     let node = NodeId(parse(Some(node))?);
     let claim = Claim { left, ..claim("alive", run)? };
     let from = Record { node, address: at.unwrap_or_else(|| address(node)), claim, crashes: 0 };
@@ -122,20 +123,22 @@ fn message(line: &str) -> Result<Message, String> {
         Some("probe") => Body::Probe { target: NodeId(number()?) },
         Some("vouch") => Body::Vouch { target: NodeId(number()?), run: number()?.into() },
         Some("refused") => Body::Refused(serde_json::from_str(said).map_err(|e| e.to_string())?),
-        _ => return Err("no such message".into()),
+        _ => return Err("unknown message type".into()),
     };
     Ok(Message { cluster, versions, from, body })
 }
 
-/// `3 suspect 1.0`
+/// Parses a gossip update such as `3 suspect 1.0`.
 fn update(text: &str) -> Result<Update, String> {
-    let [node, state, run] = text.split(' ').collect::<Vec<_>>()[..] else { return Err("node state run".into()) };
+    let [node, state, run] = text.split(' ').collect::<Vec<_>>()[..] else {
+        return Err("expected a node, a state and an incarnation".into());
+    };
     let node = NodeId(parse(Some(node))?);
     let record = Record { node, address: address(node), claim: claim(state, run)?, crashes: 0 };
     Ok(Update { record, round_trip: None })
 }
 
-/// `suspect` and `1.0`: run and refutation.
+/// Parses a claim from a state such as `suspect`, and an incarnation and refutation count such as `1.0`.
 fn claim(state: &str, run: &str) -> Result<Claim, String> {
     let (run, refutation) = run.split_once('.').ok_or("run.refutation")?;
     let (run, refutation) = (parse(Some(run))?, parse(Some(refutation))?);
@@ -143,7 +146,7 @@ fn claim(state: &str, run: &str) -> Result<Claim, String> {
         "suspect" => Seen::Suspect,
         "down" => Seen::Down,
         "alive" | "left" => Seen::Alive,
-        _ => return Err(format!("{state}: no such state")),
+        _ => return Err(format!("{state}: unknown state")),
     };
     Ok(Claim { run, left: state == "left", refutation, seen })
 }

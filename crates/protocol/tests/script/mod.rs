@@ -1,4 +1,4 @@
-//! The machines as scripts see them: lines in, lines out.
+//! Adapters that expose each state machine to test scripts, with text lines as inputs and outputs.
 
 mod commit;
 mod election;
@@ -15,16 +15,16 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A machine under a script.
+/// A state machine that is driven by a script.
 pub(crate) trait Subject {
-    /// Takes a line, and says what the machine wants done.
+    /// Processes one script line and returns the resulting effects as text.
     fn input(&mut self, line: &str) -> Result<Vec<String>, String>;
 
-    /// When it wants to be woken.
+    /// Returns the time of the state machine's next timer.
     fn wake_at(&self) -> Option<Time>;
 }
 
-/// The machine that the first word of a script's name means.
+/// Creates the state machine that is named by the first word of the script's name.
 pub(crate) fn subject(script: &str) -> Result<Box<dyn Subject>, String> {
     match script.split('_').next() {
         Some("commit") => Ok(Box::<commit::Subject>::default()),
@@ -35,11 +35,11 @@ pub(crate) fn subject(script: &str) -> Result<Box<dyn Subject>, String> {
         Some("recovery") => Ok(Box::<recovery::Subject>::default()),
         Some("snapshot") => Ok(Box::<snapshot::Subject>::default()),
         Some("timestamp") => Ok(Box::<timestamp::Subject>::default()),
-        _ => Err(format!("{script}: no machine of this name")),
+        _ => Err(format!("{script}: unknown state machine")),
     }
 }
 
-/// `+1.5s`.
+/// Parses a time step such as `+1.5s`.
 fn pause(line: &str) -> Option<Duration> {
     let seconds: f64 = line.strip_prefix('+')?.strip_suffix('s')?.parse().ok()?;
     Some(Duration::from_secs_f64(seconds))
@@ -49,7 +49,7 @@ fn parse<T: FromStr>(word: Option<&str>) -> Result<T, String>
 where
     T::Err: Display,
 {
-    let word = word.ok_or("a word is missing")?;
+    let word = word.ok_or("missing argument")?;
     word.parse().map_err(|e| format!("{word}: {e}"))
 }
 
@@ -61,20 +61,21 @@ fn participants(words: &str) -> Result<Vec<ParticipantId>, String> {
     words.split([' ', ',']).filter(|word| !word.is_empty()).map(|word| participant(Some(word))).collect()
 }
 
-/// `40001 could not serialize`.
+/// Parses an error such as `40001 could not serialize`.
 fn error(text: &str) -> Result<Error, String> {
     let (state, message) = text.split_once(' ').unwrap_or((text, "refused"));
     let kind = ErrorKind::ALL.iter().find(|kind| kind.sqlstate() == state).ok_or("unknown SQLSTATE")?;
     Ok(Error::new(*kind, message.to_string()))
 }
 
-/// `1-3`: node and run.
+/// Parses a node ID and an incarnation number, such as `1-3`.
 fn incarnation(word: &str) -> Result<Incarnation, String> {
     let (node, run) = word.split_once('-').ok_or("node-run")?;
     Ok(Incarnation { node: NodeId(parse(Some(node))?), run: parse(Some(run))? })
 }
 
-/// `1-3.7`: node, run and sequence number, in the cluster of all scripts; or a name in full.
+/// Parses a full transaction name, or a short form such as `1-3.7` (node, incarnation and sequence number in the
+/// scripts' cluster).
 fn transaction(word: &str) -> Result<TransactionId, String> {
     if word.starts_with("atoll") {
         return parse(Some(word));
@@ -85,7 +86,8 @@ fn transaction(word: &str) -> Result<TransactionId, String> {
 
 const CLUSTER: ClusterId = ClusterId(0xa);
 
-/// `1-3.7:2,5` or `1-3.7:2,5@8`: participants with prepared branches, and the ledger.
+/// Parses a decision such as `1-3.7:2,5` or `1-3.7:2,5@8`: the transaction, its prepared participants and an optional
+/// ledger.
 fn decision(word: &str) -> Result<Decision, String> {
     let (rest, ledger) = match word.split_once('@') {
         Some((rest, ledger)) => (rest, Some(participant(Some(ledger))?)),
@@ -95,7 +97,8 @@ fn decision(word: &str) -> Result<Decision, String> {
     Ok(Decision { transaction: transaction(id)?, prepared: participants(prepared)?, ledger, timestamp: None })
 }
 
-/// `1-3.7:2` or `1-3.7:2@8`: a branch. What is not a name of Atoll's is what an adapter would leave out.
+/// Parses a branch such as `1-3.7:2` or `1-3.7:2@8`. Returns `None` for a foreign name, which an adapter would omit
+/// from its listing.
 fn branch(word: &str) -> Option<Gid> {
     if let Ok(gid) = word.parse() {
         return Some(gid);

@@ -1,8 +1,8 @@
-//! Scripts about [`Recovery`].
+//! The script adapter for [`Recovery`].
 //!
-//! Transactions are written `node-run.sequence`, branches with `:participant` and, if a ledger decides, `@ledger`; names of prepared
-//! transactions may also stand in full, as a site would list them.
-//! `begin 1-3 at 4 5 log 1-2.7:4,5`: this run of this node, participants, decisions in the log.
+//! A transaction is written as `node-run.sequence`. A branch adds `:participant`, and `@ledger` if a ledger stores the
+//! decision. Prepared transactions may also be given by their full names, as a site lists them.
+//! `begin 1-3 at 4 5 log 1-2.7:4,5` gives this node's incarnation, the participants and the decisions in the log.
 
 use super::{branch, decision, incarnation, parse, participant, participants, pause, transaction};
 use atoll_protocol::recovery::{Effect, Input, Options, Recovery};
@@ -21,9 +21,12 @@ impl super::Subject for Subject {
         if verb == "begin" {
             return self.begin(rest);
         }
-        let machine = self.machine.as_mut().ok_or("begin first")?;
+        let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
         if verb == "view" {
-            let branches = machine.in_doubt().map(|(gid, verdict)| format!("{gid} {verdict:?}"));
+            let branches = machine.in_doubt().map(|(gid, verdict)| match verdict {
+                atoll_protocol::recovery::Verdict::Ask => format!("{gid} Ask"),
+                _ => format!("{gid} {verdict:?}"),
+            });
             let decisions = machine.decisions().map(|decision| format!("decided {}", decision.transaction));
             return Ok(branches.chain(decisions).collect());
         }
@@ -92,7 +95,7 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
             let dead = incarnation(run)?;
             Ok(Input::Died { node: dead.node, through: dead.run, log })
         }
-        _ => Err("no such input".into()),
+        _ => Err("unknown input".into()),
     }
 }
 
@@ -100,7 +103,7 @@ fn named(word: &str) -> Result<Gid, String> {
     branch(word).ok_or_else(|| format!("{word}: not a branch"))
 }
 
-/// Cuts `a x y b z` into lists by the words that head them.
+/// Splits `a x y b z` into lists, each starting at one of the keywords in `heads`.
 fn sections<'a>(text: &'a str, heads: &[&str]) -> Result<BTreeMap<&'a str, Vec<&'a str>>, String> {
     let mut lists: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut head = None;
@@ -108,7 +111,7 @@ fn sections<'a>(text: &'a str, heads: &[&str]) -> Result<BTreeMap<&'a str, Vec<&
         if heads.contains(&word) {
             head = Some(word);
         } else {
-            lists.entry(head.ok_or_else(|| format!("{word}: in which list?"))?).or_default().push(word);
+            lists.entry(head.ok_or_else(|| format!("{word}: expected a list keyword first"))?).or_default().push(word);
         }
     }
     Ok(lists)

@@ -1,7 +1,7 @@
-//! Scripts about [`Snapshots`].
+//! The script adapter for [`Snapshots`].
 //!
-//! `commit 7 1 2`: transaction 7 wants to begin its second phase at participants 1 and 2. `read 1: ...`: reader 1.
-//! `begin` may name participants that are not settled.
+//! `commit 7 1 2` requests the second phase of transaction 7 at participants 1 and 2. `read 1 ...` starts reader 1.
+//! `begin` may list participants that recovery has not resolved yet.
 
 use super::{parse, participant, participants, pause, transaction};
 use atoll_protocol::snapshot::{Effect, Input, Options, ReaderId, Snapshots};
@@ -21,7 +21,7 @@ impl super::Subject for Subject {
             self.machine = Some(Snapshots::new(Options::default(), unsettled));
             return Ok(vec![]);
         }
-        let machine = self.machine.as_mut().ok_or("begin first")?;
+        let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
         if verb == "clear" {
             return Ok(vec![machine.is_clear(participant(Some(rest))?).to_string()]);
         }
@@ -53,6 +53,6 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
         "read" => Ok(Input::Read(reader()?, participants(others)?)),
         "opened" => Ok(Input::Opened(reader()?)),
         "leave" => Ok(Input::Leave(reader()?)),
-        _ => Err("no such input".into()),
+        _ => Err("unknown input".into()),
     }
 }

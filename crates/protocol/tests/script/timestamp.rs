@@ -1,8 +1,10 @@
-//! Scripts about [`Server`] and [`Client`]s of timestamps.
+//! The script adapter for the timestamp [`Server`] and [`Client`].
 //!
-//! `begin server 1 of 3 limit 0`, `begin client 7-1 of 3`. A server hears `tick by 2 above 0 for 7-1.1`, `persisted 50`, `not persisted 50`; its lease is 100.
-//! A client hears `ask 1`, `leave 1`, `clock 7 of 0 for 7-1.1` and `lost 0 for 7-1.1`; it has two sessions at a time, of three waiters at most, and five waiters.
-//! With `bare` at the end, all bounds that may be given are zero.
+//! - `begin server 1 of 3 limit 0` creates a server with a lease of 100. Its inputs are `tick by 2 above 0 for 7-1.1`,
+//!   `persisted 50` and `not persisted 50`.
+//! - `begin client 7-1 of 3` creates a client with at most two sessions, three waiters per session and five waiters in
+//!   total. Its inputs are `ask 1`, `leave 1`, `clock 7 of 0 for 7-1.1` and `lost 0 for 7-1.1`.
+//! - A trailing `bare` sets every limit that accepts zero to zero.
 
 use super::{incarnation, parse, pause};
 use atoll_protocol::timestamp::{
@@ -31,7 +33,7 @@ impl super::Subject for Subject {
         }
         let pause = pause(line);
         self.now = pause.map_or(self.now, |pause| self.now + pause);
-        match self.machine.as_mut().ok_or("begin first")? {
+        match self.machine.as_mut().ok_or("the script must start with \"begin\"")? {
             Machine::Server(server) => {
                 let input = pause.map_or_else(|| to_server(&words), |_| Ok(server::Input::Tick))?;
                 Ok(server.step(self.now, input).iter().map(server::Effect::to_string).collect())
@@ -74,7 +76,7 @@ impl Subject {
                     answer: Duration::from_millis(100),
                     retry: Backoff { first: Duration::from_millis(50), most: Duration::from_secs(3) },
                     sessions,
-                    shared: NonZeroU16::new(3).ok_or("not zero")?,
+                    shared: NonZeroU16::new(3).ok_or("3 is not zero")?,
                     waiters,
                 };
                 self.machine = Some(Machine::Client(Client::new(incarnation(run)?, servers(number)?, options)));
@@ -93,7 +95,7 @@ fn to_server(words: &[&str]) -> Result<server::Input, String> {
         }
         ["persisted", limit] => Ok(server::Input::Persisted(parse(Some(limit))?)),
         ["not", "persisted", limit] => Ok(server::Input::NotPersisted(parse(Some(limit))?)),
-        _ => Err("no such input of a server".into()),
+        _ => Err("unknown server input".into()),
     }
 }
 
@@ -106,11 +108,11 @@ fn to_client(words: &[&str]) -> Result<client::Input, String> {
             Ok(client::Input::Reply(Reply { session: session(id)?, server, clock }))
         }
         ["lost", from, "for", id] => Ok(client::Input::Lost(ServerId(parse(Some(from))?), session(id)?)),
-        _ => Err("no such input of a client".into()),
+        _ => Err("unknown client input".into()),
     }
 }
 
-/// `7-1.3`: the third session of a run.
+/// Parses a session ID such as `7-1.3`, the third session of incarnation `7-1`.
 fn session(word: &str) -> Result<SessionId, String> {
     let (run, number) = word.split_once('.').ok_or("node-epoch.number")?;
     Ok(SessionId { client: incarnation(run)?, number: parse(Some(number))? })

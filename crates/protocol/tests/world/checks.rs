@@ -1,4 +1,4 @@
-//! What must be true at every step, of every answer, and at the end.
+//! Invariants that are checked after every step, for every response and at the end of a run.
 
 use super::World;
 use super::node::{Node, Reading};
@@ -11,17 +11,20 @@ use std::collections::BTreeSet;
 
 impl World {
     pub(super) fn answered(&mut self, id: TransactionId, answer: Result<Committed>) {
-        self.say(format_args!("ANSWER {id} {answer:?}"));
+        self.say(format_args!("RESPONSE {id} {answer:?}"));
         match &answer {
             Ok(_) => self.counts.committed += 1,
             Err(e) if e.outcome() == Outcome::Indeterminate => self.counts.unknown += 1,
             Err(_) => self.counts.aborted += 1,
         }
-        let Some(truth) = self.truth.get_mut(&id) else { panic!("an answer about {id}, which nobody began") };
-        assert!(truth.answer.is_none(), "{id} was answered twice");
+        let Some(truth) = self.truth.get_mut(&id) else { panic!("response for {id}, which was never started") };
+        assert!(truth.answer.is_none(), "{id} got two responses");
         if answer.as_ref().is_ok_and(|committed| committed.pending.is_empty()) {
             for p in &truth.writers {
-                assert!(self.sites[p].committed.contains(&id), "{id} was said to be everywhere, and is not at {p}");
+                assert!(
+                    self.sites[p].committed.contains(&id),
+                    "{id} was reported as applied everywhere, but is missing at {p}"
+                );
             }
         }
         truth.answer = Some(answer);
@@ -54,11 +57,11 @@ impl World {
             }
             let refused = truth.answer.as_ref().and_then(|answer| answer.as_ref().err());
             if refused.is_some_and(|error| error.outcome() == Outcome::Determinate) {
-                assert!(committed.is_empty(), "{id} was said to be rolled back, and is committed at {committed:?}");
+                assert!(committed.is_empty(), "{id} was reported as rolled back, but is committed at {committed:?}");
             }
         }
         for site in self.sites.values() {
-            assert_eq!(site.foreign_finished, 0, "{}: a transaction of somebody else was finished", site.id);
+            assert_eq!(site.foreign_finished, 0, "{}: a foreign transaction was resolved", site.id);
         }
     }
 
@@ -77,9 +80,9 @@ impl World {
     pub(super) fn check_rest(&self) {
         for (id, truth) in &self.truth {
             let committed = truth.writers.iter().filter(|p| self.sites[*p].committed.contains(id)).count();
-            assert!(committed == 0 || committed == truth.writers.len(), "{id} is committed in part");
+            assert!(committed == 0 || committed == truth.writers.len(), "{id} is partially committed");
             if let Some(Ok(_)) = truth.answer {
-                assert_eq!(committed, truth.writers.len(), "{id} was acknowledged and is lost");
+                assert_eq!(committed, truth.writers.len(), "{id} was acknowledged but is lost");
             }
         }
     }

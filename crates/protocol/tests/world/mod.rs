@@ -1,7 +1,8 @@
-//! A small deterministic world: nodes that coordinate, participants, a network that delays, reorders, loses and repeats, and
-//! crashes of everything; with the checks that no run may fail.
+//! A small deterministic simulation of coordinating nodes and participants. The network delays, reorders, drops and
+//! duplicates messages, and any component may crash. Invariants are checked at every step.
 //!
-//! One step is one message delivered, one moment passed, or one fault. All choices come from one generator, so a seed is a run.
+//! Each step delivers one message, advances the time or injects one fault. All choices come from one random generator,
+//! so a seed determines the whole run.
 
 mod checks;
 mod node;
@@ -17,32 +18,32 @@ use site::{Mood, Reply, Request, Site};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What may go wrong in a run.
+/// The faults to inject.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
-    /// Messages lost, and repeated, in a thousand.
+    /// Probabilities that a message is dropped or duplicated, in thousandths.
     pub(crate) loss: usize,
     pub(crate) copies: usize,
-    /// Refusals by participants, in a thousand requests.
+    /// Probability that a participant rejects a request, in thousandths.
     pub(crate) refusals: usize,
-    /// Crashes, in a thousand steps.
+    /// Probability of a crash at each step, in thousandths.
     pub(crate) crashes: usize,
-    /// One crash, of everything together or of one participant, at this step.
+    /// A single crash at the given step, of the given participant or else of the coordinating node.
     pub(crate) crash_at: Option<(usize, Option<usize>)>,
-    /// A second node coordinates as well; with `mortal`, its first crash is its last.
+    /// Adds a second coordinating node. With `permanent_crash`, it never restarts after a crash.
     pub(crate) two_nodes: bool,
-    /// Time-outs run out although answers are on their way.
+    /// Lets timeouts expire while responses are still in flight.
     pub(crate) haste: bool,
     pub(crate) mortal: bool,
 }
 
 const STEPS: usize = 250;
 const TRANSACTIONS: usize = 8;
-/// After this many quiet steps everything must be finished.
+/// Maximum number of fault-free steps until all work must be finished.
 const HEALING: usize = 20_000;
 
 const STOCK: [ParticipantId; 2] = [ParticipantId(2), ParticipantId(3)];
-/// Cannot prepare, keeps a ledger.
+/// The participant that cannot prepare and has a ledger.
 const LEDGER: ParticipantId = ParticipantId(4);
 
 #[derive(Debug)]
@@ -56,18 +57,18 @@ struct Message {
 enum What {
     Request(ParticipantId, Request),
     Answer(ParticipantId, Reply),
-    /// The requester learns that there will be no answer.
+    /// Notifies the requester that there will be no response.
     Lost(ParticipantId),
 }
 
-/// What is known of a transaction, by nobody within the world.
+/// The ground truth about a transaction, which no simulated component can see.
 #[derive(Debug)]
 struct Truth {
     writers: BTreeSet<ParticipantId>,
     answer: Option<Result<Committed>>,
 }
 
-/// The world.
+/// The state of the simulation.
 pub(crate) struct World {
     rng: Rng,
     faults: Faults,
@@ -80,11 +81,11 @@ pub(crate) struct World {
     readers: u64,
     healed: bool,
     pub(crate) counts: Counts,
-    /// What happens is told.
+    /// True to print every event.
     traced: bool,
 }
 
-/// What happened, to see that a run was worth its while.
+/// Statistics of a run, used to check that it had enough activity.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) committed: usize,
@@ -105,7 +106,7 @@ impl std::ops::AddAssign for Counts {
 }
 
 impl World {
-    /// Trouble first, then health, in which everything has to come to its end.
+    /// Injects faults, then heals the system and checks that all work completes.
     pub(crate) fn run(&mut self) {
         for step in 0..STEPS {
             self.trouble(step);
@@ -142,7 +143,7 @@ impl World {
         }
     }
 
-    // Troubled times.
+    // Fault injection.
 
     fn trouble(&mut self, step: usize) {
         if let Some((at, whom)) = self.faults.crash_at
@@ -181,7 +182,7 @@ impl World {
         let Some(dead) = self.nodes[node].take() else { return };
         self.counts.crashes += 1;
         self.say(format_args!("CRASH node {node}"));
-        // Its own disk had got as far as it had.
+        // Each write in flight to the node's own disk may or may not have completed.
         let (own, rest): (Vec<Message>, Vec<Message>) = std::mem::take(&mut self.net)
             .into_iter()
             .partition(|m| matches!(m.what, What::Request(to, _) if to == dead.home) && m.asked_by == dead.me);
@@ -197,7 +198,7 @@ impl World {
         if let Some(site) = self.sites.get_mut(&dead.home) {
             site.crash();
         }
-        // The others notice sooner or later that its connections are gone.
+        // The other sites eventually detect that the node's connections are closed.
         let mut hangups = vec![];
         for site in self.sites.values() {
             let orphans = site.active.iter().filter(|(_, (owner, _))| *owner == dead.me);
@@ -269,7 +270,7 @@ impl World {
         }
     }
 
-    // The network.
+    // Network.
 
     fn send(&mut self, from: Incarnation, out: Vec<Output>) {
         for output in out {
@@ -287,7 +288,7 @@ impl World {
     fn deliver(&mut self) {
         let at = self.rng.below(self.net.len());
         let message = self.net.swap_remove(at);
-        // The way to the disk of one's own process loses nothing, and a closed connection is noticed in the end.
+        // Requests to a node's own disk are never lost, and a closed connection is always detected eventually.
         let own = (0..self.nodes.len()).any(|n| message.is_about(home(n)) && message.asked_by == self.run_of(n));
         let certain = own || matches!(message.what, What::Request(_, Request::Hangup(_)) | What::Lost(_));
         if !certain && !self.healed && self.rng.chance(self.faults.loss) {
@@ -310,7 +311,7 @@ impl World {
         node::run(node, self.epochs[node])
     }
 
-    /// Half of the losses are noticed.
+    /// Drops a message. The requester detects half of the losses.
     fn lose(&mut self, message: Message) {
         let (What::Request(p, _) | What::Answer(p, _) | What::Lost(p)) = message.what;
         if self.healed || self.rng.chance(500) {
@@ -326,7 +327,7 @@ impl World {
         };
         let Some(site) = self.sites.get_mut(&to).filter(|site| site.up) else { return self.lose(message) };
         let is_log = matches!(request, Request::Record { .. });
-        // A log may fail to say what it did, and may not have done it.
+        // A log write may end with an unknown outcome, whether or not it took effect.
         if is_log && mood == Mood::Strange {
             let done = self.rng.chance(500);
             if done {
@@ -343,7 +344,7 @@ impl World {
         }
     }
 
-    /// An answer arrives at the run that asked, if that still lives.
+    /// Delivers a response to the incarnation that sent the request, if it is still running.
     fn hear(&mut self, message: &Message, p: ParticipantId, reply: Option<Reply>) {
         let Some(event) = event(message.about, p, reply) else { return };
         let now = self.now;
@@ -389,7 +390,7 @@ impl World {
     }
 
     fn begin_read(&mut self) {
-        // Nothing is promised for the commits of other coordinators.
+        // Read consistency is not guaranteed for the commits of other coordinators.
         if self.faults.two_nodes {
             return;
         }
@@ -411,7 +412,7 @@ impl World {
         self.send(me, out);
     }
 
-    // Better times.
+    // Healing.
 
     fn heal(&mut self) {
         self.healed = true;
@@ -421,7 +422,7 @@ impl World {
         self.bury();
         self.come_to_rest();
 
-        // And life goes on.
+        // Check that new transactions and reads succeed.
         let all: Vec<ParticipantId> = self.sites.values().filter(|site| site.up).map(|site| site.id).collect();
         let Some(node) = &mut self.nodes[0] else { panic!("node 0 is down") };
         let (me, id) = (node.me, node.next_transaction());
@@ -441,7 +442,7 @@ impl World {
         }
     }
 
-    /// The other node learns that this one is dead, once its log can grow no more.
+    /// Notifies the surviving node that the other one is dead, once its log can no longer grow.
     fn bury(&mut self) {
         if !self.faults.mortal || self.nodes.get(1).is_none_or(Option::is_some) {
             return;
@@ -471,7 +472,7 @@ impl World {
             self.check();
         }
         let left: Vec<_> = self.sites.values().map(|site| (site.id, &site.prepared, &site.records)).collect();
-        panic!("no rest after {HEALING} steps: {left:?} {:?}", self.nodes);
+        panic!("not quiescent after {HEALING} steps: {left:?} {:?}", self.nodes);
     }
 }
 
@@ -492,7 +493,7 @@ impl Message {
     }
 }
 
-/// The embedded participant of a node.
+/// Returns the embedded participant of a node.
 fn home(node: usize) -> ParticipantId {
     ParticipantId(if node == 0 { 0 } else { 1 })
 }
@@ -508,7 +509,7 @@ fn taking_part(p: ParticipantId, home: ParticipantId, work: Work) -> Participant
     Participant { id: p, work, prepares: p != LEDGER, records }
 }
 
-/// What an answer, or the news that there will be none, means to who asked.
+/// Converts a response, or the loss of one, to an event for the requester.
 fn event(about: About, p: ParticipantId, reply: Option<Reply>) -> Option<Event> {
     use commit::Input;
     Some(match (about, reply) {
@@ -529,6 +530,6 @@ fn event(about: About, p: ParticipantId, reply: Option<Reply>) -> Option<Event> 
         (About::Branch(gid), None) => Event::Recovery(recovery::Input::Failed(gid)),
         (About::Snapshot(reader, attempt), Some(Reply::Snapshot(seen))) => Event::Seen(reader, attempt, p, Some(seen)),
         (About::Snapshot(reader, attempt), None) => Event::Seen(reader, attempt, p, None),
-        (about, Some(reply)) => panic!("{p} answers {about:?} with {reply:?}"),
+        (about, Some(reply)) => panic!("{p} responded to {about:?} with {reply:?}"),
     })
 }

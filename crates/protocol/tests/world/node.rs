@@ -1,4 +1,4 @@
-//! A node: the three machines of one process, and how their effects become messages.
+//! A simulated node: runs the commit, recovery and snapshot state machines, and turns their effects into messages.
 
 use super::site::Request;
 use atoll_model::{ClusterId, Error, NodeId, ParticipantId, Result};
@@ -10,27 +10,27 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xa);
 
-/// What a node hears.
+/// An input to a node.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     Commit(TransactionId, commit::Input),
     Recovery(recovery::Input),
     Snapshots(snapshot::Input),
-    /// A site's snapshot, for an attempt of a reader; `None`: it could not be taken.
+    /// A site's snapshot for one attempt of a reader, or `None` if it could not be taken.
     Seen(ReaderId, u32, ParticipantId, Option<BTreeSet<TransactionId>>),
 }
 
-/// What leaves a node.
+/// An output of a node.
 #[derive(Debug)]
 pub(crate) enum Output {
-    /// A request to a participant, and what the node hears if it is lost and that is noticed.
+    /// A request to a participant, with the context for routing its response or loss.
     Send(ParticipantId, Request, About),
     Answered(TransactionId, Result<Committed>),
     Read(ReaderId, Reading),
     Failed(ReaderId, Error),
 }
 
-/// What a request is about, so that its answer finds its way.
+/// The context of a request, used to route its response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum About {
     Nothing,
@@ -45,13 +45,13 @@ pub(crate) enum About {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reading {
     pub(crate) sites: BTreeSet<ParticipantId>,
-    /// What its client knew to be committed when it began.
+    /// The transactions that were acknowledged before the read started.
     pub(crate) known: BTreeSet<TransactionId>,
     pub(crate) attempt: u32,
     pub(crate) seen: BTreeMap<ParticipantId, BTreeSet<TransactionId>>,
 }
 
-/// One run of a node.
+/// One incarnation of a node.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) me: Incarnation,
@@ -205,7 +205,8 @@ impl Node {
                     self.events.push_back(Event::Recovery(recovery::Input::Sweep(p)));
                     continue;
                 }
-                // Only in a log: here, copies of messages may well look like somebody else.
+                // This effect is only logged. In the simulation, a duplicated message can look like an external
+                // resolution.
                 Effect::FinishedElsewhere(_) => continue,
                 Effect::Done => {
                     let hangups = all.iter().map(|p| Output::Send(*p, Request::Hangup(id), About::Nothing));

@@ -1,4 +1,4 @@
-//! A participant: what an engine does with branches, prepared transactions and records of decisions.
+//! A simulated participant, with branches, prepared transactions and decision records.
 
 use atoll_model::{Error, ErrorKind, ParticipantId};
 use atoll_protocol::commit::Input;
@@ -6,18 +6,18 @@ use atoll_protocol::{Decision, Gid, Incarnation, TransactionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// What a participant is asked to do.
+/// A request to a participant.
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
     End(TransactionId),
     Prepare(Gid),
     CommitOnePhase(TransactionId),
-    /// Record a decision, if `with_branch` in one durable write with the branch's commit.
+    /// Record a decision. If `with_branch` is true, commit the branch in the same durable write.
     Record {
         decision: Decision,
         with_branch: bool,
     },
-    /// Is it recorded? If not, it never will be.
+    /// Check whether the decision is recorded. A negative result is final.
     IsRecorded(TransactionId),
     Forget(TransactionId),
     Commit(Gid),
@@ -29,7 +29,8 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// Whether it may reach the participant twice: what names a prepared transaction may, what belongs to a connection may not.
+    /// Returns true if the request may be delivered twice. Requests that name a prepared transaction may be, but those
+    /// tied to a connection may not.
     pub(crate) fn may_repeat(&self) -> bool {
         matches!(
             self,
@@ -43,7 +44,7 @@ impl Request {
     }
 }
 
-/// As runs are written down.
+/// The format used in traces.
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -63,11 +64,11 @@ impl fmt::Display for Request {
     }
 }
 
-/// What it answers.
+/// A participant's response.
 #[derive(Clone, Debug)]
 pub(crate) enum Reply {
     Nothing,
-    /// In the terms of the coordinator.
+    /// The result, as an input for the coordinator.
     Did(Input),
     Recorded(Option<Decision>),
     Listed {
@@ -93,13 +94,13 @@ impl fmt::Display for Reply {
     }
 }
 
-/// What an engine may do by itself.
+/// The way in which an engine handles a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mood {
     Obliging,
-    /// Refuses to prepare, to end, to record.
+    /// Rejects requests to prepare, end or record.
     Refusing,
-    /// Looks for a branch by its name only, as another connection does.
+    /// Looks up a branch only by its prepared name, as a different connection would.
     Strange,
 }
 
@@ -108,19 +109,19 @@ pub(crate) enum Mood {
 pub(crate) struct Site {
     pub(crate) id: ParticipantId,
     pub(crate) up: bool,
-    /// Branches that live on a connection, and whose it is. The flag: it has written.
+    /// The open branches, each with the owner of its connection and a flag that is true if it wrote.
     pub(crate) active: BTreeMap<TransactionId, (Incarnation, bool)>,
     pub(crate) prepared: BTreeMap<String, TransactionId>,
-    /// Prepared by somebody else.
+    /// Transactions that were prepared by other programs or clusters.
     pub(crate) foreign: BTreeSet<String>,
-    /// How many of these were committed or rolled back.
+    /// The number of foreign transactions that were committed or rolled back.
     pub(crate) foreign_finished: usize,
     pub(crate) committed: BTreeSet<TransactionId>,
     /// Branches with writes that were rolled back.
     pub(crate) rolled_back: BTreeSet<TransactionId>,
-    /// Decisions, or that there will be none.
+    /// The decision records. `None` records that there will be no decision.
     pub(crate) records: BTreeMap<TransactionId, Option<Decision>>,
-    /// All that were ever recorded.
+    /// All transactions whose decision was ever recorded.
     pub(crate) ever_recorded: BTreeSet<TransactionId>,
 }
 
@@ -146,7 +147,7 @@ impl Site {
         }
     }
 
-    /// A crash: connections and their branches are gone, the rest is on disk.
+    /// Simulates a crash, which rolls back the open branches. All other state is durable.
     pub(crate) fn crash(&mut self) {
         let active: Vec<TransactionId> = self.active.keys().copied().collect();
         for transaction in active {
@@ -215,7 +216,7 @@ impl Site {
             }),
             Request::Abort(gid) => Reply::Did(self.abort(*gid, mood)),
             Request::List => Reply::Listed {
-                // An adapter reads names, and leaves out what is not one of ours.
+                // An adapter parses the names and omits those that are not Atoll's.
                 in_doubt: self.prepared.keys().chain(&self.foreign).filter_map(|name| name.parse().ok()).collect(),
                 recorded: self.decisions().filter(|decision| decision.ledger == Some(p)).cloned().collect(),
             },
@@ -272,5 +273,5 @@ impl Site {
 }
 
 fn refusal() -> Error {
-    Error::new(ErrorKind::SerializationFailure, "the engine refuses")
+    Error::new(ErrorKind::SerializationFailure, "rejected by the engine")
 }

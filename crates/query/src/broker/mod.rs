@@ -1,6 +1,8 @@
-//! Topics at brokers: INSERT sends events there, SELECT reads what is there. Consumers are in [`crate::jobs`].
+//! Topics stored at external brokers. INSERT produces events, and SELECT reads the retained ones. Consumers are in
+//! [`crate::jobs`].
 //!
-//! Invariant: a broker cannot take part in an atomic commit, so a transaction that sends events changes nothing else.
+//! Invariant: a broker cannot take part in an atomic commit, so a transaction that sends events cannot change anything
+//! else.
 
 mod records;
 mod table;
@@ -15,21 +17,23 @@ use atoll_ports::services::Services;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The process's services, if it has any. Planner states carry them.
+/// A handle to the process's brokers, caches and object stores, if it has any. Stored in the planner state.
 #[derive(Clone, Default)]
 pub(crate) struct Outside(pub(crate) Option<Arc<dyn Services>>);
 
 impl Outside {
+    /// Returns the services.
+    ///
     /// # Errors
-    /// `NotSupported`.
+    /// `NotSupported` if the process has none.
     pub(crate) fn services(&self) -> Result<&dyn Services> {
         self.0.as_deref().ok_or_else(|| Error::unsupported("blobs, brokers and caches are not supported"))
     }
 
-    /// The broker of a topic, and what the topic is there.
+    /// Returns the broker that stores a topic, and the topic's definition there.
     ///
     /// # Errors
-    /// Those of opening it.
+    /// Fails if the topic was dropped or the broker cannot be opened.
     pub(crate) fn broker<'c>(
         &self,
         catalog: &'c Catalog,
@@ -37,20 +41,21 @@ impl Outside {
     ) -> Result<(Arc<dyn Broker>, &'c BrokerTopic)> {
         let found = catalog.at_broker(topic).and_then(|at| Some((catalog.service(&at.site)?, at)));
         let (site, at) =
-            found.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "the topic was dropped meanwhile"))?;
+            found.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "topic was dropped concurrently"))?;
         Ok((self.services()?.broker(site)?, at))
     }
 
-    /// Sees to what a command, which has made this catalog, needs of services: that they can be used, and have its topic.
+    /// Prepares external services for `command`: checks that a new or altered site is usable, or creates a topic at its
+    /// broker. `catalog` is the result of applying the command.
     ///
     /// # Errors
-    /// Theirs.
+    /// Any error from the service.
     pub(crate) async fn prepare(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
         match command {
             CatalogCommand::CreateSite { name, .. } | CatalogCommand::AlterSite { name, .. } => {
                 match catalog.service(name) {
                     Some(site) if site.engine == SiteEngine::Kafka => self.services()?.broker(site).map(drop),
-                    // No query would ever tell that it is not reached.
+                    // Check now, because queries do not report an unreachable cache.
                     Some(site) if site.engine == SiteEngine::Redis => self.services()?.cache(site)?.check().await,
                     // ALTER SITE is not checked: it has to work while the store is down or its keys are being replaced.
                     Some(site) if matches!(command, CatalogCommand::CreateSite { .. }) => {
@@ -61,17 +66,19 @@ impl Outside {
                 }
             }
             CatalogCommand::CreateTopic { broker: Some(at), retention, .. } => {
-                let site = catalog.service(&at.site).ok_or_else(|| Error::internal("a topic has no broker"))?;
+                let site = catalog
+                    .service(&at.site)
+                    .ok_or_else(|| Error::internal("broker site of topic is missing from the catalog"))?;
                 self.services()?.broker(site)?.create(&at.name, at.partitions, retention.map(Duration::from_secs)).await
             }
             _ => Ok(()),
         }
     }
 
-    /// Sends events.
+    /// Sends events to their broker.
     ///
     /// # Errors
-    /// The broker's.
+    /// Any error from the broker.
     pub(crate) async fn send(&self, outgoing: Outgoing) -> Result<()> {
         let Outgoing { catalog, topic, events } = outgoing;
         let (broker, at) = self.broker(&catalog, topic.id)?;
@@ -80,7 +87,7 @@ impl Outside {
     }
 }
 
-/// The events that a transaction has for a broker.
+/// The events that a transaction sends to a broker on commit.
 pub(crate) struct Outgoing {
     catalog: Arc<Catalog>,
     topic: Arc<Table>,
@@ -88,15 +95,16 @@ pub(crate) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Takes them from a transaction that is about to commit, if it has any. `NotSupported`: it has changed something else.
+    /// Takes the events, if any, from a transaction that is about to commit. Fails with `NotSupported` if it has also
+    /// made other changes.
     pub(crate) fn of(txn: &dyn Transaction) -> Option<Result<Self>> {
         let (topic, events) = txn.take_outgoing()?;
         Some(if txn.has_writes() {
             let message =
                 format!("a transaction that sends events to topic \"{}\" cannot change anything else", topic.name);
             Err(Error::unsupported(message)
-                .detail("The topic is at a broker, which cannot commit together with rows or definitions.")
-                .hint("A topic at any other site can."))
+                .detail("The topic is stored at a broker, which cannot commit atomically with row or schema changes.")
+                .hint("Store the topic at a site that is not a broker."))
         } else {
             Ok(Outgoing { catalog: txn.catalog(), topic, events })
         })

@@ -1,8 +1,8 @@
-//! Events as a broker's records: a JSON object with a field for each column that is not NULL.
+//! Converts between events and broker records. A record is a JSON object with a field for each non-NULL column.
 //!
-//! Invariant: an event that is made a record and read again is the same; a record is the same event whenever it is read.
+//! Invariant: an event round-trips through its record unchanged, and a record always decodes to the same event.
 
-use crate::pg::functions::{json_alone, json_text};
+use crate::pg::functions::{json_element_to_text, json_text};
 use crate::pg::uuids;
 use atoll_model::text::{self, JsonParts, json_parts};
 use atoll_model::{
@@ -10,12 +10,12 @@ use atoll_model::{
 };
 use atoll_ports::broker::{NewRecord, Record};
 
-/// The columns of a topic's events.
+/// Returns the columns of a topic that are not hidden.
 pub(crate) fn visible(topic: &Table) -> impl Iterator<Item = &Column> + Clone {
     topic.columns.iter().filter(|column| !column.hidden)
 }
 
-/// The record of a row of the topic's table.
+/// Encodes a row of the topic's table as a record.
 pub(super) fn record(topic: &Table, at: &BrokerTopic, row: &[Value]) -> Result<NewRecord> {
     let (mut fields, mut key) = (vec![], vec![]);
     for (column, value) in topic.columns.iter().zip(row).filter(|(column, value)| !column.hidden && !value.is_null()) {
@@ -31,16 +31,16 @@ pub(super) fn record(topic: &Table, at: &BrokerTopic, row: &[Value]) -> Result<N
     Ok(NewRecord { key: (!key.is_empty()).then(|| key.join(",")), value: format!("{{{}}}", fields.join(",")) })
 }
 
-/// The event of a record.
+/// Decodes a record into an event row.
 ///
 /// # Errors
-/// Of the classes 22 and 23: why it is none.
+/// An error of class 22 or 23 if the record is not a valid event.
 pub(crate) fn event(topic: &Table, at: &BrokerTopic, record: &Record) -> Result<Row> {
     let Some(payload) = &record.value else { return Err(tombstone(record)) };
     let json = std::str::from_utf8(payload)
-        .map_err(|_| Error::new(ErrorKind::InvalidEncoding, "the record is no JSON: it is not UTF-8"))?;
+        .map_err(|_| Error::new(ErrorKind::InvalidEncoding, "record is not valid UTF-8"))?;
     let JsonParts::Members(fields) = json_parts(json.trim_start_matches('\u{feff}'))? else {
-        return Err(Error::new(ErrorKind::InvalidText, "the record is no JSON object"));
+        return Err(Error::new(ErrorKind::InvalidText, "record is not a JSON object"));
     };
     let mut row = vec![Value::Null; visible(topic).count()];
     for (name, json) in fields {
@@ -48,7 +48,7 @@ pub(crate) fn event(topic: &Table, at: &BrokerTopic, record: &Record) -> Result<
             Some((column, place)) => {
                 *place = value(&column.ty, json)
                     .and_then(|value| carried(&column.ty, value))
-                    .map_err(|e| e.detail(format!("Field \"{name}\".")))?
+                    .map_err(|e| e.detail(format!("The invalid value is in field \"{name}\".")))?
             }
             None if at.ignores_unknown_fields => {}
             None => {
@@ -60,25 +60,26 @@ pub(crate) fn event(topic: &Table, at: &BrokerTopic, record: &Record) -> Result<
     for (column, value) in visible(topic).zip(&mut row).filter(|(_, value)| value.is_null()) {
         *value = implied(at, column, record);
         if column.not_null && value.is_null() {
-            let message = format!("the record lacks the field \"{}\", which may not be NULL", column.name);
+            let message = format!("record has no value for non-null column \"{}\"", column.name);
             return Err(Error::new(ErrorKind::NotNullViolation, message));
         }
     }
     Ok(row)
 }
 
-/// The error names the key, because a dead-letter table from an older release has no column for it.
+/// Builds the error for a tombstone record. It includes the key, because a dead-letter table from an older release has
+/// no key column.
 fn tombstone(record: &Record) -> Error {
-    let error = Error::new(ErrorKind::InvalidText, "the record is a tombstone and has no value");
+    let error = Error::new(ErrorKind::InvalidText, "record is a tombstone and has no value");
     let Some(key) = &record.key else { return error };
     let shown = match std::str::from_utf8(key) {
         Ok(key) if !key.contains('\0') => key.to_owned(),
         _ => text::to_text(&SqlType::Bytea, &Value::Bytea(key.clone())),
     };
-    error.detail(format!("Its key is \"{shown}\"."))
+    error.detail(format!("The record's key is \"{shown}\"."))
 }
 
-/// What a column is where a record does not say.
+/// Returns the value of a column that the record's JSON omits.
 pub(super) fn implied(at: &BrokerTopic, column: &Column, record: &Record) -> Value {
     match column.name.as_str() {
         EVENT_ID => Value::Text(uuids::of_record(&at.name, record)),
@@ -87,7 +88,7 @@ pub(super) fn implied(at: &BrokerTopic, column: &Column, record: &Record) -> Val
     }
 }
 
-/// Queries carry fewer intervals than there are texts of.
+/// Rejects intervals that are valid as text but that the query engine cannot represent.
 fn carried(ty: &SqlType, value: Value) -> Result<Value> {
     if matches!(ty, SqlType::Interval | SqlType::Array(_)) {
         crate::rows::to_scalar(ty, &value)?;
@@ -105,7 +106,7 @@ fn value(ty: &SqlType, json: &str) -> Result<Value> {
             _ => text::parse(ty, json),
         },
         (_, Some(b'"')) if !json.contains('\\') => text::parse(ty, &json[1..json.len() - 1]),
-        (_, Some(b'"' | b'n')) => match json_alone(json)? {
+        (_, Some(b'"' | b'n')) => match json_element_to_text(json)? {
             Value::Text(alone) => text::parse(ty, &alone),
             null => Ok(null),
         },

@@ -1,6 +1,7 @@
-//! A topic at a broker, as queries read it: all that the broker has when the scan begins.
+//! Table provider for a topic at a broker. A scan reads the records that exist when it starts.
 //!
-//! Invariant: each record is a row. One that is no event has its `event_id` and `event_at`, and NULL in all other columns.
+//! Invariant: every record yields one row. A record that is not a valid event has `event_id` and `event_at`, and NULL
+//! in all other columns.
 
 use super::{Outside, records};
 use crate::read::external;
@@ -22,10 +23,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// For how long a scan goes on waiting for records that the broker has said it has.
+/// Timeout for receiving records that the broker has reported to exist.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// The topic.
+/// A broker topic, exposed as a table.
 #[derive(Clone)]
 pub(crate) struct BrokerTable {
     catalog: Arc<Catalog>,
@@ -84,7 +85,7 @@ struct Scan {
     table: BrokerTable,
     at: BrokerTopic,
     reader: Box<dyn Reader>,
-    /// What is left to be read of each partition.
+    /// The offsets that remain to be read in each partition.
     left: Vec<Range<i64>>,
 }
 
@@ -111,7 +112,10 @@ impl Scan {
                 return Ok(Some((rows::to_batch(&self.table.schema, &types, &events)?, self)));
             }
             if began.elapsed() > PATIENCE {
-                let message = format!("site \"{}\" does not send the rest of topic \"{}\"", self.at.site, self.at.name);
+                let message = format!(
+                    "timed out waiting for site \"{}\" to send the remaining records of topic \"{}\"",
+                    self.at.site, self.at.name
+                );
                 return Err(Error::new(ErrorKind::SiteUnavailable, message));
             }
         }

@@ -1,7 +1,7 @@
-//! ALTER TABLE.
+//! Binds ALTER TABLE.
 //!
-//! Invariant: a constraint is added only after a query has shown that every row keeps it, in the same transaction and under the
-//! table's exclusive lock.
+//! Invariant: a constraint is added only after a query has verified that every row satisfies it, in the same
+//! transaction and under the table's exclusive lock.
 
 use super::constraint::{characteristics, check_name, foreign_key, index_columns, nulls};
 use super::create::constraint_name;
@@ -22,12 +22,10 @@ impl Binder<'_> {
         let sets_options = alter.operations.iter().all(|op| matches!(op, AlterTableOperation::SetOptionsParens { .. }));
         let table = match self.catalog.names.get(&name) {
             Some(NamedObject::Table(id)) if sets_options || !self.catalog.materialized.contains_key(id) => {
-                self.catalog.tables.get(id).ok_or_else(|| Error::internal("a name without its table"))?
+                self.catalog.tables.get(id).ok_or_else(|| Error::internal("catalog name refers to a missing table"))?
             }
             Some(NamedObject::Fragment(_)) => {
-                return Err(Error::unsupported(
-                    "a fragment has the definition of its table: ALTER TABLE takes the table",
-                ));
+                return Err(Error::unsupported("cannot alter a fragment separately from its table"));
             }
             Some(_) => return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a table"))),
             None if alter.if_exists => {
@@ -93,9 +91,7 @@ impl Binder<'_> {
             }
             AlterTableOperation::AddConstraint { constraint, not_valid } => {
                 if *not_valid {
-                    return Err(Error::unsupported(
-                        "NOT VALID is not supported: a constraint holds for every row or is not added",
-                    ));
+                    return Err(Error::unsupported("NOT VALID constraints are not supported"));
                 }
                 self.add_constraint(table, constraint, bound)
             }
@@ -121,10 +117,10 @@ impl Binder<'_> {
                 }
                 Ok(())
             }
-            // Alone it is bound where the user is known.
+            // On its own, OWNER TO is bound by `privileges`, which has the current user.
             AlterTableOperation::OwnerTo { .. } => {
-                Err(Error::unsupported("OWNER TO together with other changes of a table is not supported")
-                    .hint("Use an ALTER TABLE of its own."))
+                Err(Error::unsupported("cannot combine OWNER TO with other ALTER TABLE actions")
+                    .hint("Use a separate ALTER TABLE statement."))
             }
             other => {
                 Err(Error::unsupported(format!("ALTER TABLE … {} is not supported", first_words(&other.to_string()))))
@@ -150,10 +146,8 @@ impl Binder<'_> {
                 bound.steps.push(
                     self.is_empty(
                         table,
-                        Error::unsupported(
-                            "a column whose default differs from row to row cannot be added to a table that has rows",
-                        )
-                        .hint("Add the column without a default, UPDATE the rows, then SET DEFAULT."),
+                        Error::unsupported("cannot add a column with a volatile default to a non-empty table")
+                            .hint("Add the column without a default, UPDATE the rows, then SET DEFAULT."),
                     ),
                 );
             } else {
@@ -161,10 +155,9 @@ impl Binder<'_> {
             }
         }
         if column.identity.is_some() {
-            bound.steps.push(self.is_empty(
-                table,
-                Error::unsupported("a serial or identity column cannot be added to a table that has rows"),
-            ));
+            bound.steps.push(
+                self.is_empty(table, Error::unsupported("cannot add a serial or identity column to a non-empty table")),
+            );
         } else if column.not_null && column.missing == Value::Null {
             bound.steps.push(self.is_empty(
                 table,
@@ -184,9 +177,8 @@ impl Binder<'_> {
             let constraint = option.name.as_ref().map(fold);
             match &option.option {
                 ColumnOption::PrimaryKey(_) => {
-                    return Err(Error::unsupported(
-                        "ADD COLUMN … PRIMARY KEY is not supported: add the column, then the key",
-                    ));
+                    return Err(Error::unsupported("ADD COLUMN … PRIMARY KEY is not supported")
+                        .hint("Add the column first, then add the primary key."));
                 }
                 ColumnOption::Unique(unique) => {
                     nulls(unique.nulls_distinct)?;
@@ -238,11 +230,12 @@ impl Binder<'_> {
             }
             AlterColumnOperation::DropDefault => TableChange::SetDefault { column: name.into(), default: None },
             AlterColumnOperation::SetDataType { .. } => {
-                return Err(Error::unsupported("changing a column's type is not supported")
-                    .hint("Add a column of the new type, UPDATE it from the old one, drop the old one and rename."));
+                return Err(Error::unsupported("changing a column's type is not supported").hint(
+                    "Add a column of the new type, fill it with UPDATE, drop the old column, and rename the new one.",
+                ));
             }
             AlterColumnOperation::AddGenerated { .. } => {
-                return Err(Error::internal("ADD GENERATED has a statement of its own"));
+                return Err(Error::internal("ADD GENERATED should have been parsed as a separate statement"));
             }
         };
         bound.apply(CatalogCommand::AlterTable { table: table.name.clone(), change });
@@ -366,7 +359,7 @@ impl Binder<'_> {
     }
 }
 
-/// Makes sure that all rows of a table fulfil a CHECK.
+/// Returns a step that verifies that all rows of a table satisfy a CHECK constraint.
 pub(super) fn rows_fulfil(table: &str, name: &str, expression: &str) -> Step {
     Step::Check {
         of: vec![table.to_owned()],
@@ -388,11 +381,13 @@ fn first_words(text: &str) -> String {
     text.split_whitespace().take(3).collect::<Vec<_>>().join(" ")
 }
 
-/// What `SET (option = value)` changes.
+/// Converts `SET (option = value)` to a table change.
 fn set_option(option: &SqlOption, catalog: &atoll_model::Catalog) -> Result<TableChange> {
     let refused = |name: &str| {
-        Err(Error::unsupported(format!("ALTER TABLE … SET ({name} = …) is not supported"))
-            .hint("ALTER TABLE … SET takes the options on_replica_down, auto_split, cache_ttl, write_quorum, read_quorum, sloppy_quorum and topology."))
+        Err(Error::unsupported(format!("ALTER TABLE … SET ({name} = …) is not supported")).hint(
+            "Valid options are on_replica_down, auto_split, cache_ttl, write_quorum, read_quorum, sloppy_quorum and \
+topology.",
+        ))
     };
     let SqlOption::KeyValue { key, value } = option else { return refused(&option.to_string()) };
     let name = fold(key);

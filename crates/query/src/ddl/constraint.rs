@@ -1,6 +1,7 @@
-//! Constraints: CHECK, UNIQUE, PRIMARY KEY, FOREIGN KEY, as column options, in tables and in ADD CONSTRAINT.
+//! Binds CHECK, UNIQUE, PRIMARY KEY and FOREIGN KEY as column constraints, table constraints and ADD CONSTRAINT.
 //!
-//! Invariant: a constraint that is taken is enforced; modifiers that would weaken it (DEFERRABLE, NOT ENFORCED, MATCH FULL) are refused.
+//! Invariant: every accepted constraint is enforced. Modifiers that Atoll cannot honor, such as NOT ENFORCED, MATCH
+//! FULL or a deferred unique constraint, are rejected.
 
 use super::create::{constraint_name, named};
 use super::{Binder, expression, relation_name};
@@ -14,7 +15,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 impl Binder<'_> {
-    /// A constraint that stands beside a column.
+    /// Binds a column constraint.
     pub(super) fn column_constraint(&self, table: &mut NewTable, column: &str, def: &ColumnOptionDef) -> Result<()> {
         let name = def.name.as_ref().map(fold);
         match &def.option {
@@ -45,7 +46,7 @@ impl Binder<'_> {
         }
     }
 
-    /// A constraint of its own in a CREATE TABLE.
+    /// Binds a table constraint in CREATE TABLE.
     pub(super) fn table_constraint(&self, table: &mut NewTable, constraint: &TableConstraint) -> Result<()> {
         let name = constraint_name(constraint);
         match constraint {
@@ -89,7 +90,7 @@ impl Binder<'_> {
         enforced: Option<bool>,
     ) -> Result<()> {
         if enforced == Some(false) {
-            return Err(Error::unsupported("constraints that are not enforced are not supported"));
+            return Err(Error::unsupported("NOT ENFORCED constraints are not supported"));
         }
         let columns: Vec<(String, SqlType)> = table.columns.iter().map(|c| (c.name.clone(), c.ty.clone())).collect();
         self.check(expr, &columns)?;
@@ -109,7 +110,8 @@ impl Binder<'_> {
     }
 }
 
-/// The name that PostgreSQL chooses for a CHECK: of the one column that it names, or of the table.
+/// Returns PostgreSQL's default name for a CHECK constraint. It includes the column name if the expression references
+/// exactly one column.
 pub(super) fn check_name(table: &str, expr: &ast::Expr, taken: impl Fn(&str) -> bool) -> String {
     match expression::columns_of(expr).as_slice() {
         [column] => atoll_model::choose_name(table, column, "check", taken),
@@ -137,44 +139,44 @@ fn set_primary_key(table: &mut NewTable, name: Option<String>, columns: Vec<Stri
     Ok(())
 }
 
-/// The plain columns of an index or key.
+/// Returns the column names of an index or key.
 ///
 /// # Errors
-/// `NotSupported` for expressions, orders and operator classes.
+/// `NotSupported` for expressions, DESC, and NULLS FIRST or LAST.
 pub(super) fn index_columns(columns: &[IndexColumn]) -> Result<Vec<String>> {
     columns
         .iter()
         .map(|column| {
             if column.column.options.asc == Some(false) || column.column.options.nulls_first.is_some() {
-                return Err(Error::unsupported(
-                    "indexes are kept in ascending order with NULLs last; a scan can read them backwards",
-                ));
+                return Err(Error::unsupported("DESC, NULLS FIRST and NULLS LAST are not supported in indexes")
+                    .detail("Indexes are in ascending order with NULLs last, and can be scanned backward."));
             }
-            // Operator classes choose between orders; there is one here.
+            // Operator classes are ignored, because each type has only one ordering.
             match &column.column.expr {
                 ast::Expr::Identifier(name) => Ok(fold(name)),
-                ast::Expr::Nested(_) | ast::Expr::Function(_) => Err(Error::unsupported(
-                    "indexes on expressions are not supported: keep the value in a column of its own",
-                )),
-                other => Err(Error::unsupported(format!("an index on {other} is not supported"))),
+                ast::Expr::Nested(_) | ast::Expr::Function(_) => {
+                    Err(Error::unsupported("indexes on expressions are not supported")
+                        .hint("Store the value in a separate column and index that column."))
+                }
+                other => Err(Error::unsupported(format!("index on {other} is not supported"))),
             }
         })
         .collect()
 }
 
-/// A table that others may refer to. Of those that the system keeps, it is that of blobs.
+/// Resolves the referenced table of a foreign key. The blobs table is the only system table that can be referenced.
 fn parent_name(name: &ObjectName) -> Result<String> {
     let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident()).map(fold).collect();
     if parts.join(".") == BLOBS { Ok(BLOBS.to_owned()) } else { relation_name(name) }
 }
 
-/// A foreign key, its columns as given (none for a column's REFERENCES).
+/// Binds a foreign key. For a column's REFERENCES clause, the list of referencing columns is empty.
 pub(super) fn foreign_key(key: &ForeignKeyConstraint) -> Result<NewForeignKey> {
     let deferral = deferral(key.characteristics.as_ref())?;
     let restricts = [&key.on_delete, &key.on_update].contains(&&Some(ast::ReferentialAction::Restrict));
     if restricts && deferral != Deferral::Never {
-        return Err(Error::unsupported("RESTRICT in a foreign key that can be deferred")
-            .hint("NO ACTION refuses the same when the constraint is checked."));
+        return Err(Error::unsupported("RESTRICT is not supported in a deferrable foreign key")
+            .hint("Use NO ACTION, which rejects the same changes when the constraint is checked."));
     }
     if matches!(key.match_kind, Some(ConstraintReferenceMatchKind::Full | ConstraintReferenceMatchKind::Partial)) {
         return Err(Error::unsupported("MATCH FULL and MATCH PARTIAL are not supported"));
@@ -187,7 +189,7 @@ pub(super) fn foreign_key(key: &ForeignKeyConstraint) -> Result<NewForeignKey> {
             Some(ast::ReferentialAction::Cascade) => ReferentialAction::Cascade,
             Some(ast::ReferentialAction::SetNull) => ReferentialAction::SetNull,
             Some(ast::ReferentialAction::SetDefault) => {
-                return Err(Error::unsupported("SET DEFAULT is not supported as a foreign key's action"));
+                return Err(Error::unsupported("foreign key action SET DEFAULT is not supported"));
             }
         })
     };
@@ -205,7 +207,7 @@ pub(super) fn foreign_key(key: &ForeignKeyConstraint) -> Result<NewForeignKey> {
 fn deferral(given: Option<&ConstraintCharacteristics>) -> Result<Deferral> {
     let Some(given) = given else { return Ok(Deferral::Never) };
     if given.enforced == Some(false) {
-        return Err(Error::unsupported("constraints that are not enforced are not supported"));
+        return Err(Error::unsupported("NOT ENFORCED constraints are not supported"));
     }
     match (given.deferrable, &given.initially) {
         (Some(false), Some(ast::DeferrableInitial::Deferred)) => {
@@ -217,12 +219,13 @@ fn deferral(given: Option<&ConstraintCharacteristics>) -> Result<Deferral> {
     }
 }
 
-/// Keys and unique constraints are checked with each statement, which is what DEFERRABLE alone means, too.
+/// Validates the deferral options of a primary key or unique constraint. These are checked after each statement, which
+/// also satisfies plain DEFERRABLE.
 pub(super) fn characteristics(given: Option<&ConstraintCharacteristics>) -> Result<()> {
     match deferral(given)? {
         Deferral::Deferred => {
-            Err(Error::unsupported("INITIALLY DEFERRED for keys and unique constraints is not supported")
-                .hint("Foreign keys can be deferred."))
+            Err(Error::unsupported("INITIALLY DEFERRED is not supported for primary key and unique constraints")
+                .hint("Only foreign keys can be deferred."))
         }
         Deferral::Never | Deferral::Immediate => Ok(()),
     }

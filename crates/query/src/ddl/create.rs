@@ -1,7 +1,7 @@
-//! CREATE TABLE and CREATE VIEW.
+//! Binds CREATE TABLE and CREATE VIEW.
 //!
-//! Invariant: every column, constraint and sequence of the new table has its final definition here; [`atoll_model::Catalog::apply`]
-//! adds ids and fragments.
+//! Invariant: binding produces the final definition of every column, constraint and sequence of the new table.
+//! [`atoll_model::Catalog::apply`] adds only IDs and fragments.
 
 use super::kinds::{self, Periods};
 use super::{Binder, Bound, Step, fragment, options, parameters, relation_name, sequence, types, undefined_table};
@@ -15,13 +15,13 @@ use atoll_model::{
 use datafusion::arrow::datatypes::Schema;
 use datafusion::sql::sqlparser::ast::{self, ColumnDef, ColumnOption, GeneratedAs, ObjectNamePart, TableConstraint};
 
-/// Most columns of a table, as in PostgreSQL.
+/// Maximum number of columns in a table, as in PostgreSQL.
 const MAX_COLUMNS: usize = 1600;
 
-/// The columns of `CREATE TABLE … AS`: those of the query's result.
+/// Derives the columns of `CREATE TABLE … AS` from the query's result schema.
 ///
 /// # Errors
-/// `NotSupported` for types that tables cannot hold; `DuplicateColumn`; 42601 when there are fewer columns than names.
+/// `NotSupported` for types that tables cannot store, `DuplicateColumn`, or 42601 if there are more names than columns.
 pub fn columns_from_schema(schema: &Schema, names: &[String]) -> Result<Vec<NewColumn>> {
     if names.len() > schema.fields().len() {
         return Err(Error::new(ErrorKind::Syntax, "too many column names were specified"));
@@ -30,9 +30,9 @@ pub fn columns_from_schema(schema: &Schema, names: &[String]) -> Result<Vec<NewC
     for (at, field) in schema.fields().iter().enumerate() {
         let name = names.get(at).map_or_else(|| shown(field.name()).to_owned(), Clone::clone);
         let ty = SqlType::of_field(field).ok_or_else(|| {
-            Error::unsupported(format!("a table cannot hold column \"{name}\" of type {}", field.data_type()))
+            Error::unsupported(format!("cannot store column \"{name}\" of type {} in a table", field.data_type()))
         })?;
-        // The scale of a computed numeric is an accident of its computation; PostgreSQL stores such columns without one.
+        // The scale of a computed numeric is incidental. Like PostgreSQL, store the column as unconstrained.
         let ty = match ty {
             SqlType::Numeric(_) if !field.metadata().contains_key(atoll_model::TYPE_METADATA_KEY) => {
                 SqlType::Numeric(None)
@@ -63,14 +63,14 @@ fn add_column(columns: &mut Vec<NewColumn>, column: NewColumn) -> Result<()> {
 }
 
 impl Binder<'_> {
-    /// Binds CREATE TABLE. `columns`: those of its query, for `CREATE TABLE … AS`.
+    /// Binds CREATE TABLE. For `CREATE TABLE … AS`, `columns` holds the query's result columns.
     ///
     /// # Errors
-    /// Whatever is wrong with the definition.
+    /// Fails if the definition is invalid.
     pub fn create_table(&self, create: &CreateTable, columns: Option<Vec<NewColumn>>) -> Result<Bound> {
         if create.temporary {
             return Err(Error::unsupported("temporary tables are not supported")
-                .hint("Use a plain table with a name of its own and drop it at the end, or a CTE (WITH …)."));
+                .hint("Use a regular table with a unique name and drop it afterwards, or use a CTE (WITH …)."));
         }
         if create.if_not_exists && self.catalog.names.contains_key(&create.name) {
             return Ok(Bound::skipped(
@@ -90,7 +90,7 @@ impl Binder<'_> {
         for like in create.like.iter().filter(|l| l.at >= create.columns.len()) {
             self.like(&mut table, like)?;
         }
-        // Constraints come after all columns, which they may name.
+        // Bind constraints after all columns, because they can reference any of them.
         for column in &create.columns {
             for option in &column.options {
                 self.column_constraint(&mut table, &fold(&column.name), option)?;
@@ -122,13 +122,13 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// A column without the constraints that look at the table.
+    /// Binds a column definition, except for the constraints that need the whole table.
     pub(super) fn column(&self, table: &str, def: &ColumnDef) -> Result<NewColumn> {
         let name = fold(&def.name);
         if name == atoll_model::ROW_ID_COLUMN {
             return Err(Error::new(
                 ErrorKind::InvalidTableDefinition,
-                format!("column name \"{name}\" is the system's"),
+                format!("column name \"{name}\" conflicts with a system column name"),
             ));
         }
         let serial = types::serial(&def.data_type);
@@ -185,9 +185,8 @@ impl Binder<'_> {
                         Some((always, sequence::owned(self.catalog, table, &column.name, &column.ty, options)?));
                 }
                 ColumnOption::Generated { .. } => {
-                    return Err(Error::unsupported(
-                        "generated columns are not supported: a view can compute the value",
-                    ));
+                    return Err(Error::unsupported("generated columns are not supported")
+                        .hint("Use a view to compute the value."));
                 }
                 ColumnOption::Collation(name) => crate::pg::rewrite::collation(&name.to_string())?,
                 ColumnOption::PrimaryKey(_)
@@ -239,9 +238,7 @@ impl Binder<'_> {
     pub(super) fn create_view(&self, create: &ast::CreateView) -> Result<Bound> {
         let name = relation_name(&create.name)?;
         if create.materialized {
-            return Err(Error::unsupported(
-                "materialized views are not implemented yet: CREATE TABLE … AS keeps a result",
-            ));
+            return Err(Error::unsupported("this form of CREATE MATERIALIZED VIEW is not supported"));
         }
         if create.temporary {
             return Err(Error::unsupported("temporary views are not supported"));
@@ -267,7 +264,8 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Adds the relations that a statement names, which a stored one needs.
+    /// Appends to `found` the relations that a statement references. They become the dependencies of a stored
+    /// statement.
     pub(super) fn relations_read(&self, tree: &impl ast::Visit, ctes: &[String], found: &mut Vec<String>) {
         crate::syntax::relations(tree, |relation| {
             let schema = match relation.0.as_slice() {
@@ -287,14 +285,14 @@ impl Binder<'_> {
     }
 }
 
-/// A table in one piece, which is there at its site.
+/// Binds the adoption of a table that already exists at its site, as a single fragment.
 fn adopt(mut table: NewTable, adopted: String, filled: bool) -> Result<Bound> {
     let refuse = |why: &str| Err(Error::new(ErrorKind::InvalidTableDefinition, why.to_owned()));
     if filled {
-        return refuse("a table that is there already cannot be made from a query");
+        return refuse("cannot create an adopted table from a query");
     }
     if table.fragments.is_some() || table.replicas != 1 {
-        return refuse("an adopted table is one fragment with one copy");
+        return refuse("adopted table must have exactly one fragment and one replica");
     }
     if table.fragmentation == NewFragmentation::Default {
         table.fragmentation = NewFragmentation::Copies;
@@ -327,12 +325,12 @@ pub(super) fn named<'c>(columns: &'c mut [NewColumn], name: &str) -> Result<&'c 
         .ok_or_else(|| Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in key does not exist")))
 }
 
-/// Whether a generated column takes values of its own by a sequence that always counts.
+/// Returns true if the column is GENERATED ALWAYS AS IDENTITY.
 pub(super) fn is_always(generated: &Generated) -> bool {
     matches!(generated, Generated::Always(_))
 }
 
-/// The constraints of a table under construction, as ADD CONSTRAINT needs them too.
+/// Returns the explicit name of a table constraint, if it has one.
 pub(super) fn constraint_name(constraint: &TableConstraint) -> Option<String> {
     match constraint {
         TableConstraint::Unique(c) => c.name.as_ref(),

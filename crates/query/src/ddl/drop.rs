@@ -1,6 +1,7 @@
-//! DROP and TRUNCATE.
+//! Binds DROP and TRUNCATE.
 //!
-//! Invariant: IF EXISTS forgives a missing object and nothing else; a name that means another kind of object is refused (42809).
+//! Invariant: IF EXISTS suppresses only the error for a missing object. A name that refers to another kind of object is
+//! rejected with 42809.
 
 use super::{Binder, Bound, relation_name};
 use crate::syntax::fold;
@@ -18,7 +19,7 @@ impl Binder<'_> {
             ObjectType::Sequence => ("DROP SEQUENCE", "sequence"),
             ObjectType::MaterializedView => ("DROP MATERIALIZED VIEW", "materialized view"),
             ObjectType::Schema | ObjectType::Database | ObjectType::Type if if_exists => {
-                // There are none, so there is nothing to drop.
+                // User-defined objects of these kinds cannot exist, so there is nothing to drop.
                 let (tag, what) = match kind {
                     ObjectType::Schema => ("DROP SCHEMA", "schema"),
                     ObjectType::Database => ("DROP DATABASE", "database"),
@@ -27,7 +28,7 @@ impl Binder<'_> {
                 let mut bound = Bound::of(tag);
                 for name in names {
                     if matches!(name.to_string().as_str(), "public" | "pg_catalog" | "information_schema" | "atoll") {
-                        return Err(Error::unsupported(format!("{what} {name} cannot be dropped")));
+                        return Err(Error::unsupported(format!("cannot drop {what} {name}")));
                     }
                     bound.notice("00000", format!("{what} \"{name}\" does not exist, skipping"));
                 }
@@ -87,7 +88,7 @@ impl Binder<'_> {
             };
             bound.apply(command);
         }
-        // Tables that refer to each other can be dropped together, children first.
+        // Drop children before parents, so that tables that reference each other can be dropped together.
         if kind == ObjectType::Table {
             bound.steps.sort_by_key(|step| match step {
                 super::Step::Apply(CatalogCommand::DropTable { name, .. }) => self.ancestors(name),
@@ -99,7 +100,7 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Foreign keys of tables that refer to each other in a circle go first, when all of them are dropped.
+    /// Breaks foreign key cycles among the dropped tables by dropping those constraints first.
     fn untie(&self, bound: &mut Bound) {
         let dropped: Vec<_> = bound
             .steps
@@ -111,7 +112,7 @@ impl Binder<'_> {
             .collect();
         let mut untied = vec![];
         for (at, child) in dropped.iter().enumerate() {
-            // In the order of dropping, a parent that comes before its child is in the way.
+            // A foreign key blocks the drop if its parent is dropped before the child.
             for key in &child.foreign_keys {
                 if dropped[..at].iter().any(|parent| parent.id == key.parent) {
                     untied.push(super::Step::Apply(CatalogCommand::AlterTable {
@@ -124,7 +125,7 @@ impl Binder<'_> {
         bound.steps.splice(..0, untied);
     }
 
-    /// Length of the longest chain of parents above a table.
+    /// Returns the length of the longest chain of parent tables above a table.
     fn ancestors(&self, name: &str) -> usize {
         let mut level = vec![name.to_string()];
         let mut depth = 0;
@@ -159,7 +160,8 @@ impl Binder<'_> {
             match self.catalog.names.get(&name) {
                 Some(NamedObject::Table(_)) if self.catalog.materialized(&name).is_none() => {}
                 Some(NamedObject::Fragment(_)) => {
-                    return Err(Error::unsupported("TRUNCATE takes whole tables: DELETE the rows of one fragment"));
+                    return Err(Error::unsupported("cannot truncate a single fragment")
+                        .hint("Use DELETE to remove the rows of one fragment."));
                 }
                 Some(_) => return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a table"))),
                 None => return Err(super::undefined_table(&name)),
@@ -195,7 +197,7 @@ impl Binder<'_> {
     }
 }
 
-/// The last part of a name, folded.
+/// Returns the case-folded last part of a qualified name.
 pub(super) fn last_part(name: &ObjectName) -> String {
     match name.0.last() {
         Some(ObjectNamePart::Identifier(ident)) => fold(ident),

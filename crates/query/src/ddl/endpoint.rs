@@ -1,4 +1,4 @@
-//! CREATE and DROP ENDPOINT.
+//! Binds CREATE ENDPOINT and DROP ENDPOINT.
 
 use super::{Binder, Bound, create};
 use crate::pg::parse::{self, CreateEndpoint, Statement};
@@ -6,7 +6,7 @@ use atoll_model::{CatalogCommand, Result};
 use datafusion::sql::sqlparser::ast::Statement as Ast;
 
 impl Binder<'_> {
-    /// Binds CREATE ENDPOINT. Whoever applies it has tried whether its statements mean something.
+    /// Binds CREATE ENDPOINT. The caller validates the endpoint's statements before applying the result.
     pub(super) fn create_endpoint(&self, new: &CreateEndpoint) -> Result<Bound> {
         let definition = Box::new(new.definition()?);
         let depends_on = self.relations_named(definition.statements.iter().map(|statement| statement.sql.as_str()))?;
@@ -14,7 +14,7 @@ impl Binder<'_> {
         Ok(Bound::one("CREATE ENDPOINT", CatalogCommand::CreateEndpoint { definition, depends_on, replace }))
     }
 
-    /// Names of the relations that statements need which are kept.
+    /// Returns the names of the relations that stored statements depend on.
     pub(super) fn relations_named<'s>(&self, statements: impl Iterator<Item = &'s str>) -> Result<Vec<String>> {
         let mut names = vec![];
         for statement in statements {

@@ -1,6 +1,7 @@
-//! Expressions inside definitions: defaults, checks, bounds. They are kept as SQL text and planned again where they are used.
+//! Expressions in definitions: defaults, checks and bounds. They are stored as SQL text and planned again at each use.
 //!
-//! Invariant: what is stored here has been planned once against the table's columns, so using it later cannot fail on a name or type.
+//! Invariant: every stored expression has been planned once against the table's columns, so a later use cannot fail on
+//! a name or type.
 
 use super::Binder;
 use crate::pg::{rewrite, zones};
@@ -15,7 +16,7 @@ use datafusion::sql::sqlparser::ast::{self, ExprWithAlias, UnaryOperator, ValueW
 use std::sync::Arc;
 
 impl Binder<'_> {
-    /// Plans an expression over these columns.
+    /// Plans an expression over `columns`.
     pub(super) fn plan(&self, expr: &ast::Expr, columns: &[(String, SqlType)]) -> Result<(Expr, DFSchema)> {
         let fields: Vec<_> = columns.iter().map(|(name, ty)| ty.field(name, true)).collect();
         let schema = DFSchema::try_from(Schema::new(fields)).map_err(plan_error)?;
@@ -23,10 +24,10 @@ impl Binder<'_> {
         Ok((planned, schema))
     }
 
-    /// Checks the expression of a CHECK constraint.
+    /// Validates the expression of a CHECK constraint.
     ///
     /// # Errors
-    /// `UndefinedColumn`, `DatatypeMismatch`, `NotSupported` for subqueries and what changes from one look to the next.
+    /// `UndefinedColumn`, `DatatypeMismatch`, or `NotSupported` for subqueries and volatile functions.
     pub(super) fn check(&self, expr: &ast::Expr, columns: &[(String, SqlType)]) -> Result<()> {
         refuse_subqueries(expr, "check constraint")?;
         let (planned, schema) = self.plan(expr, columns)?;
@@ -43,15 +44,16 @@ impl Binder<'_> {
             }
         }
         if planned.is_volatile() {
-            return Err(Error::unsupported("a CHECK constraint must not call functions whose answer changes"));
+            return Err(Error::unsupported("cannot use volatile functions in check constraint"));
         }
         Ok(())
     }
 
-    /// Checks a DEFAULT. `next_value` of sequences is looked up when it is used.
+    /// Validates a DEFAULT expression and returns the SQL text to store. Sequence values are not fetched until the
+    /// default is used.
     ///
     /// # Errors
-    /// `DatatypeMismatch`, and so on.
+    /// `DatatypeMismatch`, or any error from planning or evaluating the expression.
     pub(super) fn default(&self, column: &str, ty: &SqlType, expr: &ast::Expr) -> Result<String> {
         refuse_subqueries(expr, "DEFAULT expression")?;
         if references_column(expr) {
@@ -71,13 +73,13 @@ impl Binder<'_> {
             }
         }
         if !volatile(self.state, expr) && !asks_session(self.state, expr) {
-            // A default that cannot become a value of the column is refused now rather than at the first INSERT.
+            // Reject a default that cannot be converted to the column type now, rather than at the first INSERT.
             let value = constant(self.state, expr, ty)?;
             if let Some(Literal::Text(given)) = literal(expr)
                 && zones::decides(ty, &given)
                 && text::parse(ty, &given).ok().as_ref() != Some(&value)
             {
-                // Definitions are read in UTC, and with dates as month, day and year.
+                // Store the normalized literal, because stored definitions are parsed in UTC with MDY date order.
                 return Ok(ast::Value::SingleQuotedString(text::to_text(ty, &value)).to_string());
             }
         }
@@ -85,7 +87,7 @@ impl Binder<'_> {
     }
 }
 
-/// Whether an expression's value changes from call to call (`random()`, `nextval(…)`).
+/// Returns true if the expression is volatile, such as `random()` or `nextval(…)`.
 pub(super) fn volatile(state: &SessionState, expr: &ast::Expr) -> bool {
     plan(state, expr, &DFSchema::empty()).map_or(true, |planned| {
         let mut found = false;
@@ -99,7 +101,7 @@ pub(super) fn volatile(state: &SessionState, expr: &ast::Expr) -> bool {
     })
 }
 
-/// Whether an expression's value depends on who evaluates it and when (`now()`, `current_setting(…)`).
+/// Returns true if the expression depends on the session or the current time, such as `now()` or `current_setting(…)`.
 pub(super) fn asks_session(state: &SessionState, expr: &ast::Expr) -> bool {
     plan(state, expr, &DFSchema::empty()).is_ok_and(|planned| crate::pg::expression_asks_session(&planned))
 }
@@ -110,10 +112,10 @@ fn plan(state: &SessionState, expr: &ast::Expr, schema: &DFSchema) -> Result<Exp
     state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, schema).map_err(plan_error)
 }
 
-/// What a constant expression is worth as a value of the type.
+/// Evaluates a constant expression as a value of type `ty`.
 ///
 /// # Errors
-/// As reading the text of such a value; `InvalidTableDefinition` when it is not constant.
+/// Any parse error of the type, or `InvalidTableDefinition` if the expression is not constant.
 pub fn constant(state: &SessionState, expr: &ast::Expr, ty: &SqlType) -> Result<Value> {
     let zone = zones::of(state.config_options());
     match literal(expr) {
@@ -121,7 +123,7 @@ pub fn constant(state: &SessionState, expr: &ast::Expr, ty: &SqlType) -> Result<
         Some(Literal::Text(s)) => return text::parse_in(ty, &s, zone),
         Some(Literal::Number(n)) if !matches!(ty, SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_)) => {
             return match ty {
-                // A number with a fraction is rounded on its way into an integer.
+                // A fractional number is rounded when assigned to an integer.
                 SqlType::Int2 | SqlType::Int4 | SqlType::Int8 if n.contains(['.', 'e', 'E']) => {
                     let (whole, _) = text::parse_numeric(&n, Some((38, 0)))?;
                     text::parse(ty, &whole.to_string())
@@ -133,7 +135,7 @@ pub fn constant(state: &SessionState, expr: &ast::Expr, ty: &SqlType) -> Result<
                 | SqlType::TimestampTz(_)
                 | SqlType::Uuid => Err(Error::new(
                     ErrorKind::DatatypeMismatch,
-                    format!("a value of type {ty} is needed, not the number {n}"),
+                    format!("cannot use the number {n} as a value of type {ty}"),
                 )),
                 _ => text::parse(ty, &n),
             };
@@ -141,9 +143,11 @@ pub fn constant(state: &SessionState, expr: &ast::Expr, ty: &SqlType) -> Result<
         _ => {}
     }
     if references_column(expr) {
-        return Err(
-            Error::new(ErrorKind::InvalidTableDefinition, "cannot use column reference here").detail(expr.to_string())
-        );
+        return Err(Error::new(
+            ErrorKind::InvalidTableDefinition,
+            "cannot use column reference in constant expression",
+        )
+        .detail(expr.to_string()));
     }
     let schema = DFSchema::empty();
     let planned = plan(state, expr, &schema)?;
@@ -158,7 +162,8 @@ pub fn constant(state: &SessionState, expr: &ast::Expr, ty: &SqlType) -> Result<
     if value.is_null(0) {
         return Ok(Value::Null);
     }
-    let from = SqlType::of_arrow(value.data_type()).ok_or_else(|| Error::internal("a constant of no SQL type"))?;
+    let from = SqlType::of_arrow(value.data_type())
+        .ok_or_else(|| Error::internal("constant has no corresponding SQL type"))?;
     let batch = RecordBatch::try_from_iter([("v", value)]).map_err(|e| Error::internal(e.to_string()))?;
     let rows = crate::rows::from_batch(&batch, std::slice::from_ref(&from))?;
     let value = rows.into_iter().next().and_then(|r| r.into_iter().next()).unwrap_or(Value::Null);
@@ -187,7 +192,7 @@ fn literal(expr: &ast::Expr) -> Option<Literal> {
             })),
             _ => None,
         },
-        // What `pg_dump` and our own text of a default write: 'x'::text.
+        // `pg_dump` and Atoll's own stored defaults write literals with a cast, such as `'x'::text`.
         ast::Expr::Cast { expr, .. } => match literal(expr)? {
             Literal::Null => Some(Literal::Null),
             _ => None,
@@ -196,7 +201,7 @@ fn literal(expr: &ast::Expr) -> Option<Literal> {
     }
 }
 
-/// PostgreSQL's assignment casts, by families.
+/// Approximates PostgreSQL's assignment casts by type category.
 fn assignable(from: &DataType, to: &SqlType) -> bool {
     let Some(from) = SqlType::of_arrow(from) else { return false };
     let numeric = |t: &SqlType| {
@@ -217,7 +222,7 @@ fn assignable(from: &DataType, to: &SqlType) -> bool {
 
 fn references_column(expr: &ast::Expr) -> bool {
     syntax::any_expression(expr, |e| match e {
-        // These stand without parentheses and are functions.
+        // These are function calls, although they have no parentheses.
         ast::Expr::Identifier(ident)
             if matches!(
                 ident.value.to_lowercase().as_str(),
@@ -238,8 +243,10 @@ fn references_column(expr: &ast::Expr) -> bool {
     })
 }
 
+/// Rejects subqueries in `expr`. The second argument names the clause in the error message.
+///
 /// # Errors
-/// `NotSupported`: a subquery stands where only values may.
+/// `NotSupported` if there is a subquery.
 pub(crate) fn refuse_subqueries(expr: &ast::Expr, what: &str) -> Result<()> {
     if syntax::has_query(expr) { Err(Error::unsupported(format!("cannot use subquery in {what}"))) } else { Ok(()) }
 }
@@ -261,7 +268,7 @@ fn refuse_aggregates(expr: &Expr, what: &str) -> Result<()> {
     }
 }
 
-/// The columns that an expression names, each once, in order of appearance.
+/// Returns the distinct columns that an expression references, in order of appearance.
 pub fn columns_of(expr: &ast::Expr) -> Vec<String> {
     let mut names: Vec<String> = vec![];
     let _ = syntax::expressions(expr, |e| {
@@ -278,7 +285,7 @@ pub fn columns_of(expr: &ast::Expr) -> Vec<String> {
     names
 }
 
-/// What planning says, in our terms.
+/// Converts a DataFusion planning error to an Atoll error.
 pub(super) fn plan_error(error: DataFusionError) -> Error {
     match error.find_root() {
         DataFusionError::SchemaError(schema, _) => match schema.as_ref() {

@@ -1,7 +1,7 @@
-//! Fragmentation and allocation of a new table, and declared fragments.
+//! Binds the fragmentation and allocation of a new table, and explicitly declared fragments.
 //!
-//! Invariant: the bounds of a declared fragment are values of the fragmentation columns' types; that they are disjoint is
-//! checked by [`atoll_model::Catalog::apply`], which sees them all.
+//! Invariant: the bounds of a declared fragment have the types of the fragmentation columns.
+//! [`atoll_model::Catalog::apply`], which has all fragments, checks that they are disjoint.
 
 use super::options::{self, TableOptions};
 use super::{Binder, Bound, Step, expression, undefined_table};
@@ -12,10 +12,10 @@ use atoll_model::{
     NewFragmentation, NewTable, RangeBound, Replication, Result, SYSTEM_SCHEMA, SqlType, Table, Value,
 };
 
-/// Puts PARTITION BY and the options into the table.
+/// Applies PARTITION BY and the table options to `table`.
 ///
 /// # Errors
-/// `InvalidParameterValue`, `InvalidTableDefinition` where they contradict each other; `UndefinedObject` for a site that is not there.
+/// `InvalidParameterValue` or `InvalidTableDefinition` if they conflict. `UndefinedObject` for an unknown site.
 pub(super) fn allocate(
     table: &mut NewTable,
     partition_by: Option<&(PartitionKind, Vec<String>)>,
@@ -25,25 +25,24 @@ pub(super) fn allocate(
     let invalid = |m: &str| Error::new(ErrorKind::InvalidParameterValue, m.to_string());
     known_sites(&options.sites, catalog)?;
     table.fragmentation = match (&options.colocate_with, partition_by) {
-        (Some(_), Some(_)) => return Err(invalid("colocate_with and PARTITION BY exclude each other")),
+        (Some(_), Some(_)) => return Err(invalid("cannot specify both colocate_with and PARTITION BY")),
         (Some(parent), None) if parent.starts_with(SYSTEM_SCHEMA) => {
-            return Err(invalid("tables of the schema atoll are the system's"));
+            return Err(invalid("cannot co-locate with a system table"));
         }
         (Some(parent), None) => {
             if !options.sites.is_empty() || options.fragments.is_some() || options.replicas.is_some() {
                 return Err(invalid(
-                    "a co-located table lives where its parent does: sites, fragments and replicas are the parent's",
+                    "cannot specify sites, fragments or replicas for a co-located table, which inherits them from its parent",
                 ));
             }
             let parents = catalog.table(parent).map(|parent| replication(catalog, parent));
-            // With leaderless tables, the catalog has the better reason.
+            // If either table is leaderless, let the catalog report a more specific error.
             let differ = |(own, parents): (&Replication, &Replication)| {
                 own != parents && ![own, parents].iter().any(|one| matches!(one, Replication::Leaderless(_)))
             };
             if options.replication.as_ref().zip(parents.as_ref()).is_some_and(differ) {
-                return Err(
-                    invalid("a co-located table is replicated as its parent is").hint("Leave out \"replication\".")
-                );
+                return Err(invalid("co-located table must have the same replication as its parent")
+                    .hint("Omit the \"replication\" option."));
             }
             let column = options.colocate_on.clone().unwrap_or_default();
             column_exists(table, &column)?;
@@ -73,21 +72,22 @@ pub(super) fn allocate(
     if options.fragments.is_some()
         && matches!(table.fragmentation, NewFragmentation::List(_) | NewFragmentation::Range(_))
     {
-        return Err(invalid("fragments of a table split by list or range are declared: CREATE TABLE … PARTITION OF"));
+        return Err(invalid("cannot specify option \"fragments\" with list or range partitioning")
+            .hint("Declare each fragment with CREATE TABLE … PARTITION OF."));
     }
     if matches!(table.fragmentation, NewFragmentation::Default)
         && options.fragments.is_some_and(|n| n > 1)
         && options.sites.is_empty()
         && catalog.sites.is_empty()
     {
-        return Err(invalid("there is no site"));
+        return Err(invalid("no sites exist"));
     }
     check_members(&options, catalog)?;
     let sites = if options.sites.is_empty() { catalog.sites.len() } else { options.sites.len() };
     if let Some(replicas) = options.replicas
         && replicas as usize > sites
     {
-        return Err(invalid("more replicas than sites"));
+        return Err(invalid("number of replicas exceeds the number of sites"));
     }
     let is_open = matches!(table.fragmentation, NewFragmentation::Default) && options.sites.is_empty();
     table.fragments = options.fragments.or_else(|| fragments_to_move(catalog).filter(|_| is_open));
@@ -113,23 +113,25 @@ pub(super) fn allocate(
     Ok(())
 }
 
-/// Of a quorum table, `replicas` are the members of each group that is made for it.
+/// Validates `replicas` for a quorum table, where it is the size of each replica group created for the table.
 fn check_members(options: &TableOptions, catalog: &Catalog) -> Result<()> {
     let (Some(Replication::Quorum), Some(replicas)) = (&options.replication, options.replicas) else { return Ok(()) };
     let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
     if are_groups(&options.sites, catalog) {
-        return Err(invalid("a replica group that is there has its members".into()).hint("Leave out \"replicas\"."));
+        return Err(invalid("cannot specify replicas for an existing replica group".into())
+            .hint("Omit the \"replicas\" option."));
     }
     if !GroupOptions::SIZES.contains(&(replicas as usize)) {
         let (least, most) = GroupOptions::SIZES.into_inner();
-        return Err(invalid(format!("replication = 'quorum' needs {least} to {most} replicas, not {replicas}")).hint(
-            "It takes three for a quorum to be left when one fails. For fewer copies there is replication = 'all'.",
-        ));
+        return Err(invalid(format!("replication = 'quorum' requires {least} to {most} replicas, not {replicas}"))
+            .hint(
+                "A quorum needs three replicas to survive one failure. For fewer replicas, use replication = 'all'.",
+            ));
     }
     Ok(())
 }
 
-/// Refuses the `replication` of a fragment, unless that is how it is going to be replicated.
+/// Rejects a fragment's `replication` option unless it matches how the fragment will be replicated.
 fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -> Result<()> {
     let lies_at_groups = match (&options.sites[..], catalog.allocations.get(&table.id)) {
         ([], Some(Allocation { sites, .. })) => !sites.is_empty() && sites.iter().all(|site| catalog.is_group(*site)),
@@ -138,28 +140,29 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
     let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
     let says_leaderless = options.replication.as_ref().map(|said| matches!(said, Replication::Leaderless(_)));
     if says_leaderless.is_some_and(|says| says != table.leaderless().is_some()) || !options.leaderless.is_empty() {
-        return Err(invalid("whether a table is leaderless, and how, is said of the whole table".into())
-            .hint("Leave the option out here."));
+        return Err(invalid("leaderless replication can be configured only for a whole table".into())
+            .hint("Omit the option from the fragment."));
     }
     match (&options.replication, lies_at_groups || table.replication == Replication::Quorum) {
         (Some(Replication::All), true) => {
-            Err(invalid("a fragment at a replica group is replicated by quorum".into())
-                .hint("Leave out \"replication\"."))
+            Err(invalid("fragment at a replica group must use quorum replication".into())
+                .hint("Omit the \"replication\" option."))
         }
-        (Some(Replication::Quorum), false) => {
-            Err(invalid(format!("table \"{}\" has replication = 'all', and makes no replica groups", table.name))
-                .hint("Make one with CREATE SITE … ENGINE quorum, and name it as the fragment's TABLESPACE."))
-        }
+        (Some(Replication::Quorum), false) => Err(invalid(format!(
+            "cannot create a replica group for a fragment of table \"{}\", which has replication = 'all'",
+            table.name
+        ))
+        .hint("Create the group with CREATE SITE … ENGINE quorum, and use it as the fragment's TABLESPACE.")),
         _ => Ok(()),
     }
 }
 
-/// Whether sites are named, and replica groups alone.
+/// Returns true if `sites` is not empty and names only replica groups.
 fn are_groups(sites: &[String], catalog: &Catalog) -> bool {
     !sites.is_empty() && sites.iter().all(|name| catalog.site(name).is_some_and(|site| catalog.is_group(site.id)))
 }
 
-/// How many fragments a table of a cluster gets that says nothing of them: enough for nodes that join later to get their part.
+/// Returns the default fragment count in a cluster. It is large enough for nodes that join later to receive a share.
 fn fragments_to_move(catalog: &Catalog) -> Option<u32> {
     let at_nodes = catalog.sites.values().filter(|site| site.node().is_some()).count();
     (at_nodes > 0).then(|| u32::try_from(at_nodes * 4).unwrap_or(u32::MAX).clamp(12, options::MAX_FRAGMENTS))
@@ -176,7 +179,8 @@ fn known_sites(sites: &[String], catalog: &Catalog) -> Result<()> {
     sites.iter().try_for_each(|site| catalog.site_named(site).map(drop))
 }
 
-/// Has the rows of a table looked at that were adopted: the site has not checked Atoll's constraints.
+/// Returns steps that validate the rows of an adopted table, because its site has not enforced Atoll's CHECK
+/// constraints.
 pub(super) fn checks<'c>(table: &str, checks: impl Iterator<Item = (&'c str, &'c str)>) -> Vec<Step> {
     checks.map(|(name, expression)| super::alter::rows_fulfil(table, name, expression)).collect()
 }
@@ -203,7 +207,7 @@ impl Binder<'_> {
         {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
-                "a fragment takes the options sites and replication only",
+                "only the options \"sites\" and \"replication\" are valid for a fragment",
             ));
         }
         known_sites(&options.sites, self.catalog)?;
@@ -274,7 +278,7 @@ impl Binder<'_> {
     ) -> Result<Value> {
         expression::constant(self.state, expr, ty).map_err(|e| match e.kind() {
             ErrorKind::InvalidTableDefinition => e,
-            _ => Error::new(e.kind(), format!("partition bound for column \"{name}\": {}", e.message())),
+            _ => Error::new(e.kind(), format!("invalid partition bound for column \"{name}\": {}", e.message())),
         })
     }
 

@@ -1,7 +1,8 @@
-//! IMPORT FOREIGN SCHEMA: tables of a site become tables in one piece that live there.
+//! Binds IMPORT FOREIGN SCHEMA, which adopts a site's tables as single-fragment tables stored at that site.
 //!
-//! Invariant: all tables that were asked for are adopted, or none. What the site enforces by itself (CHECKs, foreign keys, partial indexes,
-//! triggers) stays its business; what Atoll has to do itself, and cannot, is refused with the table's and the column's name.
+//! Invariant: either all requested tables are adopted or none. The site continues to enforce its own CHECKs, foreign
+//! keys, partial indexes and triggers. Anything that Atoll would have to implement but cannot is rejected, naming the
+//! table and column.
 
 use super::{Binder, Bound, sequence};
 use crate::pg::parse::{self, Chosen};
@@ -10,14 +11,15 @@ use atoll_model::{
 };
 use atoll_ports::site::{SiteColumn, SiteTable};
 
-/// Most reasons that one error lists.
+/// Maximum number of reasons listed in one error.
 const MAX_REASONS: usize = 20;
 
 impl Binder<'_> {
-    /// Binds IMPORT FOREIGN SCHEMA to what the site has told of the schema's tables.
+    /// Binds IMPORT FOREIGN SCHEMA, given the tables that the site reported for the schema.
     ///
     /// # Errors
-    /// `UndefinedTable` for one that is named and not there; `NotSupported` with a reason for each that cannot be carried.
+    /// `UndefinedTable` if a named table does not exist. `NotSupported`, with a reason for each table that cannot be
+    /// imported.
     pub fn import_schema(&self, site: &Site, schema: &str, chosen: &Chosen, tables: &[SiteTable]) -> Result<Bound> {
         let named = match chosen {
             Chosen::All => &[][..],
@@ -60,13 +62,13 @@ impl Binder<'_> {
             site.name
         ))
         .detail(reasons.join("\n"))
-        .hint(format!("EXCEPT ({}) leaves them out.", refused.join(", "))))
+        .hint(format!("Use EXCEPT ({}) to skip them.", refused.join(", "))))
     }
 
-    /// One table, or why it cannot be carried.
+    /// Converts one table, or returns the reason why it cannot be imported.
     fn imported(&self, site: &Site, schema: &str, table: &SiteTable) -> std::result::Result<NewTable, String> {
         if self.catalog.names.contains_key(&table.name) {
-            return Err("there is a relation of that name already".into());
+            return Err("relation already exists".into());
         }
         let columns = table.columns.iter().map(|column| {
             self.imported_column(table, column).map_err(|why| format!("column \"{}\" {why}", column.name))
@@ -78,9 +80,9 @@ impl Binder<'_> {
         let mut unique = table.unique.clone();
         let key = match (&table.key, unique.iter().position(given)) {
             (Some(key), _) => key.clone(),
-            // A unique index over columns without NULLs is as good.
+            // A unique index on NOT NULL columns can serve as the primary key.
             (None, Some(at)) => unique.remove(at),
-            (None, None) => return Err("it has neither a primary key nor a unique index without NULLs".into()),
+            (None, None) => return Err("no primary key or unique index on NOT NULL columns".into()),
         };
         Ok(NewTable {
             primary_key: Some((None, key)),
@@ -96,7 +98,7 @@ impl Binder<'_> {
     }
 
     fn imported_column(&self, table: &SiteTable, column: &SiteColumn) -> std::result::Result<NewColumn, String> {
-        let Some(ty) = column.ty.clone() else { return Err(format!("is of type {}", column.declared)) };
+        let Some(ty) = column.ty.clone() else { return Err(format!("has unsupported type {}", column.declared)) };
         if let Some(problem) = column.problem {
             return Err(format!("cannot be written: {problem}"));
         }
@@ -115,7 +117,7 @@ impl Binder<'_> {
             made.identity = Some((false, atoll_model::NewSequence { name: own.name, ..sequence.clone() }));
         } else if let Some(default) = &column.default {
             let carried = parse::parse_expression(default).and_then(|expr| self.default(&made.name, &made.ty, &expr));
-            let carried = carried.map_err(|e| format!("has the default {default}: {}", e.message()))?;
+            let carried = carried.map_err(|e| format!("has unsupported default {default}: {}", e.message()))?;
             made.default = (!carried.eq_ignore_ascii_case("null")).then_some(carried);
         }
         Ok(made)

@@ -1,4 +1,4 @@
-//! CREATE INDEX.
+//! Binds CREATE INDEX.
 
 use super::constraint::index_columns;
 use super::{Binder, Bound, parameters, relation_name, undefined_table};
@@ -22,7 +22,7 @@ impl Binder<'_> {
         match self.catalog.names.get(&table) {
             Some(NamedObject::Table(_)) => {}
             Some(NamedObject::Fragment(_)) => {
-                return Err(Error::unsupported("an index belongs to the whole table, not to one fragment"));
+                return Err(Error::unsupported("cannot create an index on a single fragment"));
             }
             Some(_) => {
                 return Err(Error::new(
@@ -42,7 +42,7 @@ impl Binder<'_> {
             None | Some(IndexType::BTree) => {}
             Some(other) => {
                 return Err(Error::unsupported(format!(
-                    "index method {} is not supported: all indexes are btree",
+                    "index method {} is not supported; only btree is available",
                     other.to_string().to_lowercase()
                 )));
             }
@@ -50,7 +50,8 @@ impl Binder<'_> {
         parameters::of_index(&create.with)?;
         let mut bound = Bound::of("CREATE INDEX");
         if !create.include.is_empty() {
-            return Err(Error::unsupported("INCLUDE is not supported: name the columns as key columns"));
+            return Err(Error::unsupported("INCLUDE is not supported in indexes")
+                .hint("Add the columns to the index key instead."));
         }
         bound.apply(CatalogCommand::CreateIndex {
             table,

@@ -1,4 +1,4 @@
-//! What CREATE TABLE comes to, and what is like it: topics and materialized views.
+//! Builds the catalog command for each kind of table: plain tables, topics and materialized views.
 
 use super::{Binder, Bound, options};
 use crate::clock;
@@ -6,7 +6,7 @@ use crate::pg::parse::{CreateTable, TableKind};
 use crate::pg::zones;
 use atoll_model::{CatalogCommand, Error, ErrorKind, NewTable, RefreshSettings, Result};
 
-/// Options that only one kind of table has, in seconds; `Some(None)`: none.
+/// Interval options that apply to only one kind of table, in seconds. `Some(None)` means an explicit `none`.
 pub(super) struct Periods {
     pub(super) retention: Option<Option<u64>>,
     pub(super) refresh: Option<Option<u64>>,
@@ -24,7 +24,7 @@ impl Binder<'_> {
         if let Some((option, kind)) = misplaced {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
-                format!("the option \"{option}\" is one of {kind}"),
+                format!("option \"{option}\" is valid only for {kind}"),
             ));
         }
         let table = Box::new(table);
@@ -53,9 +53,7 @@ impl Binder<'_> {
                     ErrorKind::InvalidParameterValue,
                     format!("unrecognized parameter \"{option}\""),
                 )
-                .hint(
-                    "ALTER MATERIALIZED VIEW … SET takes the option refresh; ALTER TABLE … SET takes those of tables.",
-                ));
+                .hint("ALTER MATERIALIZED VIEW … SET accepts only refresh. Use ALTER TABLE … SET for table options."));
             }
             let refresh = options::period(option, value)?;
             bound.apply(CatalogCommand::SetRefresh { name: name.to_owned(), refresh });
@@ -64,7 +62,7 @@ impl Binder<'_> {
     }
 }
 
-/// What DROP and its like call a table.
+/// Returns the command tag for the kind of table being created.
 pub(super) fn name_of(create: &CreateTable) -> &'static str {
     match create.kind {
         TableKind::Plain => "CREATE TABLE",

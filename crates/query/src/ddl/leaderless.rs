@@ -1,4 +1,4 @@
-//! The options and the column types of leaderless tables. What may be declared with them, the catalog decides.
+//! Parses the options and column types of leaderless tables. The catalog validates which combinations are allowed.
 
 use atoll_model::{
     Catalog, Conflict, Error, ErrorKind, Leaderless, LeaderlessChange, Merge, NewColumn, Result, SqlType, Topology,
@@ -6,13 +6,13 @@ use atoll_model::{
 };
 use datafusion::sql::sqlparser::ast::DataType;
 
-/// The names of the options.
+/// The names of the leaderless options.
 pub(super) const OPTIONS: [&str; 5] = ["write_quorum", "read_quorum", "sloppy_quorum", "conflict", "topology"];
 
-/// What they say of a new table.
+/// Parses the options of a new table.
 ///
 /// # Errors
-/// `InvalidParameterValue`; `UndefinedObject` for a site that is not there.
+/// `InvalidParameterValue`, or `UndefinedObject` for an unknown site.
 pub(super) fn read(options: &[(String, String)], catalog: &Catalog) -> Result<Leaderless> {
     let mut made = Leaderless::default();
     for (name, value) in options {
@@ -27,10 +27,10 @@ pub(super) fn read(options: &[(String, String)], catalog: &Catalog) -> Result<Le
     Ok(made)
 }
 
-/// What one of them changes.
+/// Parses one option into a change.
 ///
 /// # Errors
-/// As [`read`]; `NotSupported` for `conflict`.
+/// See [`read`]. `NotSupported` for `conflict`, which cannot be changed.
 pub(super) fn change(name: &str, value: &str, catalog: &Catalog) -> Result<LeaderlessChange> {
     let mut change = LeaderlessChange::default();
     match name {
@@ -43,8 +43,8 @@ pub(super) fn change(name: &str, value: &str, catalog: &Catalog) -> Result<Leade
         }
         "topology" => change.topology = Some(topology(value, catalog)?),
         _ => {
-            return Err(Error::unsupported(format!("changing a table's option \"{name}\" is not supported"))
-                .hint("Make another table, and INSERT … SELECT."));
+            return Err(Error::unsupported(format!("changing table option \"{name}\" is not supported"))
+                .hint("Create a new table and copy the rows with INSERT … SELECT."));
         }
     }
     Ok(change)
@@ -56,7 +56,7 @@ fn topology(value: &str, catalog: &Catalog) -> Result<Topology> {
             Ok((catalog.site_named(from)?, catalog.site_named(to)?))
         }
         _ => Err(invalid("topology", value)
-            .detail("Valid values: mesh, ring, star, or edges between sites, as 'a -> b, b -> a'.")),
+            .detail("Valid values: mesh, ring, star, or a list of edges between sites, such as 'a -> b, b -> a'.")),
     };
     Ok(match value.trim().to_lowercase().as_str() {
         "mesh" => Topology::Mesh,
@@ -66,7 +66,7 @@ fn topology(value: &str, catalog: &Catalog) -> Result<Topology> {
     })
 }
 
-/// How columns of a type are merged, if it is `counter` or `text_set`, and the type that they have for all else.
+/// Returns the merge rule and the underlying SQL type if `name` is `counter` or `text_set`.
 pub(super) fn merged_type(name: &DataType) -> Option<(Merge, SqlType)> {
     let DataType::Custom(..) = name else { return None };
     let name = name_in_option(&name.to_string());
@@ -74,7 +74,7 @@ pub(super) fn merged_type(name: &DataType) -> Option<(Merge, SqlType)> {
     types.into_iter().find(|(merge, _)| merge.name() == name)
 }
 
-/// Gives such a column what its type implies: it is never NULL, and begins with nothing.
+/// Applies what a `counter` or `text_set` type implies: NOT NULL, and a default of zero or empty.
 pub(super) fn complete(column: &mut NewColumn) {
     let (default, missing) = match column.merge {
         Some(Merge::Counter) => ("0", Value::Int8(0)),

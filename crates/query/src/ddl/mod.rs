@@ -1,8 +1,8 @@
-//! DDL: a statement and a catalog give the changes to make, and what must be checked or copied between them.
+//! The DDL binder. Turns a statement and a catalog into catalog changes, and the checks and copies to run between them.
 //!
-//! Invariants: nothing here changes anything; names and types are checked as far as the statement alone tells, the rest is
-//! refused by [`Catalog::apply`]. What Atoll cannot keep true later (a CHECK that is not a predicate over the row, an option of a
-//! protocol that does not exist yet) is refused here, with the reason.
+//! Invariants: binding has no side effects. Names and types are validated as far as the statement allows, and
+//! [`Catalog::apply`] validates the rest. Definitions that Atoll could not enforce later, such as a CHECK that is not a
+//! predicate over the row or an option of an unimplemented protocol, are rejected here with the reason.
 
 mod alter;
 mod constraint;
@@ -37,27 +37,27 @@ use atoll_ports::session::Notice;
 use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{self, ObjectName, ObjectNamePart};
 
-/// What a DDL statement does, in order.
+/// One step in the execution of a DDL statement.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// Changes the catalog.
     Apply(CatalogCommand),
-    /// Runs a query over the catalog as the steps before have left it; a row in the answer is the error.
+    /// Runs a validation query against the catalog produced by the preceding steps. Fails if it returns a row.
     Check {
-        /// Tables that change no more until the definition does.
+        /// The tables to lock against writes until the schema change is complete.
         of: Vec<String>,
         /// The query.
         sql: String,
-        /// What a row means.
+        /// The error to raise if the query returns a row.
         error: Error,
     },
-    /// Runs a statement (rows copied from an old table to a new one).
+    /// Runs a statement, such as copying rows from an old table to a new one.
     Run(String),
     /// Sets the next value of the counter that a preceding [`CatalogCommand::RestartSequence`] has created.
     Restart {
-        /// The sequence.
+        /// The sequence name.
         sequence: String,
-        /// Its next value.
+        /// The next value.
         value: i64,
     },
 }
@@ -65,53 +65,53 @@ pub enum Step {
 /// A bound DDL statement.
 #[derive(Clone, Debug)]
 pub struct Bound {
-    /// What to do, in order, within one transaction.
+    /// The steps, executed in order within one transaction.
     pub steps: Vec<Step>,
-    /// What to tell the user.
+    /// Notices for the client.
     pub notices: Vec<Notice>,
     /// The command tag.
     pub tag: &'static str,
 }
 
 impl Bound {
-    /// Nothing to do yet.
+    /// Creates a statement without steps.
     pub(crate) fn of(tag: &'static str) -> Self {
         Bound { steps: vec![], notices: vec![], tag }
     }
 
-    /// One command.
+    /// Creates a statement with a single catalog command.
     pub(crate) fn one(tag: &'static str, command: CatalogCommand) -> Self {
         Bound { steps: vec![Step::Apply(command)], notices: vec![], tag }
     }
 
-    /// Nothing to do, and why.
+    /// Creates a statement that only emits a notice explaining why it is skipped.
     pub(crate) fn skipped(tag: &'static str, sqlstate: &'static str, message: String) -> Self {
         let mut bound = Bound::of(tag);
         bound.notice(sqlstate, message);
         bound
     }
 
-    /// A NOTICE.
+    /// Adds a NOTICE.
     pub(crate) fn notice(&mut self, sqlstate: &'static str, message: String) {
         self.notices.push(Notice { severity: "NOTICE", sqlstate, message, hint: None });
     }
 
-    /// A WARNING.
+    /// Adds a WARNING.
     pub(crate) fn warning(&mut self, sqlstate: &'static str, message: String) {
         self.notices.push(Notice { severity: "WARNING", sqlstate, message, hint: None });
     }
 
-    /// One command more.
+    /// Appends a catalog command.
     pub(crate) fn apply(&mut self, command: CatalogCommand) {
         self.steps.push(Step::Apply(command));
     }
 }
 
-/// What the binder looks at.
+/// The context for binding DDL statements.
 pub struct Binder<'a> {
-    /// The catalog, as the transaction sees it.
+    /// The catalog visible to the transaction.
     pub catalog: &'a Catalog,
-    /// Functions and options by which expressions are planned.
+    /// The functions and options used to plan expressions.
     pub state: &'a SessionState,
 }
 
@@ -119,23 +119,23 @@ fn has_site(catalog: &Catalog, name: &str) -> bool {
     catalog.site(name).is_some() || catalog.services.contains_key(name)
 }
 
-/// Makes sure that a site keeps no blobs.
+/// Returns a step that checks that `site` stores no blobs.
 fn blobs_elsewhere(catalog: &Catalog, site: &str) -> Option<Step> {
     catalog.table(BLOBS)?;
     let of_site = format!("site = '{}'", site.replace('\'', "''"));
     Some(Step::Check {
         of: vec![BLOBS.to_owned()],
         sql: format!("SELECT 1 FROM {BLOBS} WHERE {of_site} LIMIT 1"),
-        error: Error::new(ErrorKind::DependentObjects, format!("cannot drop site \"{site}\" because it keeps blobs"))
-            .detail(format!("SELECT id FROM {BLOBS} WHERE {of_site} lists them.")),
+        error: Error::new(ErrorKind::DependentObjects, format!("cannot drop site \"{site}\" because it stores blobs"))
+            .detail(format!("To list them, run SELECT id FROM {BLOBS} WHERE {of_site}.")),
     })
 }
 
-/// Binds a statement. `None`: it is not DDL. `CREATE TABLE … AS` is not, either: its columns come from planning the query
-/// ([`columns_from_schema`]), but [`Binder::create_table`] takes them.
+/// Binds a statement. Returns `None` if it is not DDL, or is `CREATE TABLE … AS`. For the latter, the caller plans the
+/// query, derives the columns with [`columns_from_schema`], and passes them to [`Binder::create_table`].
 ///
 /// # Errors
-/// Whatever is wrong with the statement itself.
+/// Fails if the statement is invalid.
 pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> Result<Option<Bound>> {
     let binder = Binder { catalog, state };
     Ok(Some(match statement {
@@ -165,7 +165,7 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
             };
             let mut options = options.clone();
             if matches!(engine, SiteEngine::S3 | SiteEngine::Redis) {
-                // Others may use the server, too: nothing is read or removed but under this one.
+                // The server may be shared, so Atoll reads and deletes only keys under this prefix.
                 options
                     .entry("prefix".to_owned())
                     .or_insert_with(|| format!("atoll-{}", uuid::Uuid::new_v4().simple()));
@@ -207,18 +207,18 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
         }
         Statement::AddIdentity(identity) => binder.add_identity(identity)?,
         Statement::Sql(statement) => return binder.sql(statement),
-        // What it does is known once the site has been asked for its tables ([`Binder::import_schema`]).
+        // Bound by `Binder::import_schema`, after the site's tables have been fetched.
         Statement::ImportSchema { .. } => return Ok(None),
-        // Its rows are what a query gives.
+        // Refreshing runs a query, so it is not bound here.
         Statement::Refresh { .. } => return Ok(None),
-        // Not part of a transaction.
+        // These run outside transactions.
         Statement::MoveFragment { .. }
         | Statement::CancelMove { .. }
         | Statement::Repair(_)
         | Statement::AddNode(_)
         | Statement::Splitting(_)
         | Statement::Rebalance(_) => return Ok(None),
-        // What they do depends on who asks: `privileges` binds them.
+        // These depend on the current user, so `privileges` binds them.
         Statement::Grant(_)
         | Statement::GrantRoles { .. }
         | Statement::AlterRole { .. }
@@ -255,9 +255,8 @@ impl Binder<'_> {
                     return Err(Error::unsupported("temporary sequences are not supported"));
                 }
                 if owned_by.is_some() {
-                    return Err(Error::unsupported(
-                        "OWNED BY is not supported: declare the column serial or GENERATED … AS IDENTITY",
-                    ));
+                    return Err(Error::unsupported("OWNED BY is not supported in CREATE SEQUENCE")
+                        .hint("Declare the column as serial or GENERATED … AS IDENTITY."));
                 }
                 self.create_sequence(&relation_name(name)?, *if_not_exists, data_type.as_ref(), sequence_options)?
             }
@@ -272,10 +271,12 @@ impl Binder<'_> {
                 self.create_schema(schema_name, *if_not_exists)?
             }
             ast::Statement::AlterIndex { .. } => {
-                return Err(Error::unsupported("ALTER INDEX is not supported: drop it and create another"));
+                return Err(
+                    Error::unsupported("ALTER INDEX is not supported").hint("Drop the index and create a new one.")
+                );
             }
             ast::Statement::AlterView { .. } => {
-                return Err(Error::unsupported("ALTER VIEW is not supported: CREATE OR REPLACE VIEW is"));
+                return Err(Error::unsupported("ALTER VIEW is not supported").hint("Use CREATE OR REPLACE VIEW."));
             }
             _ => return Ok(None),
         }))
@@ -291,11 +292,11 @@ impl Binder<'_> {
                 Some(ObjectNamePart::Identifier(column)) if !name.0.is_empty() => Some(fold(&column)),
                 _ => return Err(Error::new(ErrorKind::Syntax, "column name must be qualified")),
             },
-            // As every dump has it of what is built in.
+            // Accepted and ignored, because dumps contain comments on built-in extensions.
             ast::CommentObject::Extension => return Ok(Bound::of("COMMENT")),
             other => {
-                return Err(Error::unsupported(format!("comments on a {other} are not stored"))
-                    .hint("Tables, their columns, views and sequences have comments."));
+                return Err(Error::unsupported(format!("COMMENT ON {other} is not supported"))
+                    .hint("Comments are supported on tables, table columns, views and sequences."));
             }
         };
         let relation = relation_name(&name)?;
@@ -312,14 +313,19 @@ impl Binder<'_> {
         Ok(Bound::one("COMMENT", CatalogCommand::Comment { relation, column, text }))
     }
 
-    /// There are the schemas that there are.
+    /// Binds CREATE SCHEMA. The set of schemas is fixed, so only IF NOT EXISTS on an existing one succeeds.
     fn create_schema(&self, name: &ast::SchemaName, if_not_exists: bool) -> Result<Bound> {
         let name = match name {
             ast::SchemaName::Simple(name) => drop::last_part(name),
-            _ => return Err(Error::unsupported("AUTHORIZATION of a schema: all tables are in the schema public")),
+            _ => {
+                return Err(Error::unsupported("CREATE SCHEMA … AUTHORIZATION is not supported")
+                    .detail("All tables are in schema \"public\"."));
+            }
         };
         if !matches!(name.as_str(), "public" | "pg_catalog" | "information_schema" | "atoll") {
-            return Err(Error::unsupported("CREATE SCHEMA is not supported: all tables are in the schema public"));
+            return Err(
+                Error::unsupported("CREATE SCHEMA is not supported").detail("All tables are in schema \"public\".")
+            );
         }
         if if_not_exists {
             return Ok(Bound::skipped("CREATE SCHEMA", "42P06", format!("schema \"{name}\" already exists, skipping")));
@@ -328,10 +334,10 @@ impl Binder<'_> {
     }
 }
 
-/// The name of a relation of the schema `public`, as the catalog has it.
+/// Resolves the name of a relation in schema `public` to its catalog name.
 ///
 /// # Errors
-/// `InvalidSchema`; 42501 for the system's schemas.
+/// `InvalidSchema` for an unknown schema, or 42501 for a system schema.
 pub fn relation_name(name: &ObjectName) -> Result<String> {
     let mut parts = Vec::new();
     for part in &name.0 {
@@ -356,7 +362,7 @@ pub fn relation_name(name: &ObjectName) -> Result<String> {
     }
 }
 
-/// A name as it stands in SQL: always quoted, so that it means itself.
+/// Quotes an SQL identifier unconditionally, so that it is not folded or read as a keyword.
 pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

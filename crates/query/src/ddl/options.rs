@@ -1,13 +1,13 @@
-//! `WITH (…)` and `TABLESPACE` of tables and fragments.
+//! Parses `WITH (…)` and `TABLESPACE` for tables and fragments.
 //!
-//! Invariant: an option is obeyed or refused: unknown ones are 22023. PostgreSQL's storage
-//! parameters, which cannot change an answer, are taken and have no effect.
+//! Invariant: every option is either honored or rejected, and unknown options fail with 22023. PostgreSQL's storage
+//! parameters cannot affect results, so they are accepted and ignored.
 
 use atoll_model::text::{Interval, parse_interval};
 use atoll_model::{Error, ErrorKind, OnReplicaDown, ReadBalance, Replication, Result, name_in_option};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a table's options say.
+/// The parsed options of a table.
 #[derive(Clone, Debug, Default)]
 pub struct TableOptions {
     /// `fragments`
@@ -18,9 +18,9 @@ pub struct TableOptions {
     pub sites: Vec<String>,
     /// `replication`
     pub replication: Option<Replication>,
-    /// `quorum`, `failures` and `election`: for the replica groups that are made.
+    /// `quorum`, `failures` and `election`, for the replica groups created with the table.
     pub group: BTreeMap<String, String>,
-    /// Those of leaderless tables, as they are given.
+    /// The leaderless options, unparsed.
     pub leaderless: Vec<(String, String)>,
     /// `read_balance`
     pub read_balance: Option<ReadBalance>,
@@ -28,35 +28,35 @@ pub struct TableOptions {
     pub on_replica_down: Option<OnReplicaDown>,
     /// `auto_split`
     pub auto_split: Option<bool>,
-    /// `cache_ttl`, in seconds; `Some(None)`: no answers are kept.
+    /// `cache_ttl` in seconds. `Some(None)` disables the result cache.
     pub cache_ttl: Option<Option<u64>>,
     /// `colocate_with`
     pub colocate_with: Option<String>,
     /// `colocate_on`
     pub colocate_on: Option<String>,
-    /// `retention`, in seconds; `Some(None)`: for good.
+    /// `retention` in seconds. `Some(None)` means unlimited.
     pub retention: Option<Option<u64>>,
-    /// `refresh`, the same.
+    /// `refresh` in seconds. `Some(None)` disables automatic refresh.
     pub refresh: Option<Option<u64>>,
-    /// `topic`: the name at a broker.
+    /// `topic`: the topic's name at the broker.
     pub topic: Option<String>,
-    /// `unknown_fields`: whether they are ignored.
+    /// `unknown_fields`: true if unknown fields are ignored.
     pub unknown_fields: Option<bool>,
 }
 
-/// Most fragments of a table.
+/// Maximum number of fragments per table.
 pub(super) const MAX_FRAGMENTS: u32 = 1024;
 
-/// Reads the options.
+/// Parses table options.
 ///
 /// # Errors
-/// `InvalidParameterValue`, `NotSupported`.
+/// `InvalidParameterValue` or `NotSupported`.
 pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result<TableOptions> {
     let mut made = TableOptions::default();
     let mut seen = BTreeSet::new();
     for (name, value) in options {
         if !seen.insert(name) {
-            return Err(invalid(format!("option \"{name}\" is given more than once")));
+            return Err(invalid(format!("option \"{name}\" specified more than once")));
         }
         match name.as_str() {
             "fragments" => made.fragments = Some(number(name, value, MAX_FRAGMENTS)?),
@@ -105,29 +105,31 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
             name if name.starts_with("autovacuum_") || name.starts_with("toast.") || name.starts_with("toast_") => {}
             _ => {
                 return Err(invalid(format!("unrecognized parameter \"{name}\"")).hint(
-                    "Options of tables: fragments, replicas, sites, replication, quorum, failures, election, write_quorum, read_quorum, sloppy_quorum, conflict, topology, read_balance, on_replica_down, auto_split, cache_ttl, colocate_with, colocate_on.",
+                    "Valid table options are fragments, replicas, sites, replication, quorum, failures, election, \
+write_quorum, read_quorum, sloppy_quorum, conflict, topology, read_balance, on_replica_down, \
+auto_split, cache_ttl, colocate_with and colocate_on.",
                 ));
             }
         }
     }
     if let Some(site) = tablespace.filter(|s| !matches!(s.as_str(), "pg_default")) {
         if !made.sites.is_empty() {
-            return Err(invalid("TABLESPACE and the option \"sites\" exclude each other"));
+            return Err(invalid("cannot specify both TABLESPACE and option \"sites\""));
         }
         made.sites = vec![site.clone()];
     }
     if let Some((name, _)) =
         made.leaderless.first().filter(|_| !matches!(made.replication, Some(Replication::Leaderless(_))))
     {
-        return Err(invalid(format!("option \"{name}\" is for tables with replication = 'leaderless'")));
+        return Err(invalid(format!("option \"{name}\" requires replication = 'leaderless'")));
     }
     if made.colocate_with.is_some() != made.colocate_on.is_some() {
-        return Err(invalid("colocate_with and colocate_on are given together or not at all"));
+        return Err(invalid("colocate_with and colocate_on must be specified together"));
     }
     Ok(made)
 }
 
-/// The value of `on_replica_down`.
+/// Parses the value of `on_replica_down`.
 pub(super) fn on_replica_down(value: &str) -> Result<OnReplicaDown> {
     match value.to_lowercase().as_str() {
         "refuse" => Ok(OnReplicaDown::Refuse),
@@ -137,13 +139,13 @@ pub(super) fn on_replica_down(value: &str) -> Result<OnReplicaDown> {
     }
 }
 
-/// The value of an option that is on or off.
+/// Parses a boolean option.
 pub(super) fn truth(name: &str, value: &str) -> Result<bool> {
     atoll_model::text::parse_bool(value)
         .map_err(|_| invalid(format!("invalid value for boolean option \"{name}\": \"{value}\"")))
 }
 
-/// An interval in seconds; `None`: none.
+/// Parses an interval into seconds. Returns `None` for `none`.
 pub(super) fn period(name: &str, value: &str) -> Result<Option<u64>> {
     if value.eq_ignore_ascii_case("none") {
         return Ok(None);
@@ -153,20 +155,20 @@ pub(super) fn period(name: &str, value: &str) -> Result<Option<u64>> {
     match u64::try_from(seconds) {
         Ok(seconds) if seconds > 0 => Ok(Some(seconds)),
         _ => Err(invalid(format!("invalid value for option \"{name}\": \"{value}\""))
-            .detail("It is an interval of a second at least, as '7 days', or none.")),
+            .detail("The value must be none or an interval of at least one second, such as '7 days'.")),
     }
 }
 
-/// A comma-separated list of names.
+/// Parses a comma-separated list of site names.
 fn sites(value: &str) -> Result<Vec<String>> {
     let names: Vec<String> = value.split(',').map(name_in_option).collect();
     for (at, name) in names.iter().enumerate() {
         if name.is_empty() {
             return Err(invalid(format!("invalid value for option \"sites\": \"{value}\""))
-                .detail("It is a list of names: 'a, b'."));
+                .detail("The value must be a comma-separated list of site names, such as 'a, b'."));
         }
         if names[..at].contains(name) {
-            return Err(invalid(format!("site \"{name}\" is named more than once")));
+            return Err(invalid(format!("site \"{name}\" specified more than once")));
         }
     }
     Ok(names)
@@ -176,7 +178,7 @@ pub(super) fn number(name: &str, value: &str, most: u32) -> Result<u32> {
     match value.trim().parse() {
         Ok(n) if (1..=most).contains(&n) => Ok(n),
         _ => Err(invalid(format!("invalid value for option \"{name}\": \"{value}\""))
-            .detail(format!("It is a whole number from 1 to {most}."))),
+            .detail(format!("Valid values are integers between 1 and {most}."))),
     }
 }
 

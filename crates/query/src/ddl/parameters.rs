@@ -1,13 +1,14 @@
-//! `WITH (…)` of views and indexes.
+//! Validates `WITH (…)` for views and indexes.
 //!
-//! Invariant: a parameter that cannot change an answer is taken, one that would is refused, and so is what PostgreSQL does not know.
+//! Invariant: a parameter is accepted only if it cannot affect results. Parameters that PostgreSQL does not recognize
+//! are rejected.
 
 use super::Bound;
 use crate::syntax::fold;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use datafusion::sql::sqlparser::ast::{CreateTableOptions, Expr, SqlOption};
 
-/// Judges the options of a view.
+/// Validates the options of a view.
 pub(super) fn of_view(options: &CreateTableOptions, bound: &mut Bound) -> Result<()> {
     let CreateTableOptions::With(options) = options else { return Ok(()) };
     for option in options {
@@ -15,15 +16,15 @@ pub(super) fn of_view(options: &CreateTableOptions, bound: &mut Bound) -> Result
         match fold(key).as_str() {
             "security_invoker" if is_on(value)? => {
                 return Err(Error::unsupported(
-                    "security_invoker is not supported: a view reads with its owner's privileges",
+                    "security_invoker is not supported; views always use their owner's privileges",
                 ));
             }
             "security_barrier" if is_on(value)? => bound.warning(
                 "01000",
-                "security_barrier has no effect: a query's conditions may be asked of rows that the view leaves out"
+                "security_barrier has no effect: query conditions may be evaluated on rows that the view excludes"
                     .into(),
             ),
-            // No row is written through a view, so there is none to check.
+            // Views are not updatable, so `check_option` has nothing to check.
             "security_invoker" | "security_barrier" | "check_option" => {}
             other => return Err(unrecognized(other)),
         }
@@ -31,7 +32,7 @@ pub(super) fn of_view(options: &CreateTableOptions, bound: &mut Bound) -> Result
     Ok(())
 }
 
-/// Judges those of an index.
+/// Validates the options of an index.
 pub(super) fn of_index(options: &[Expr]) -> Result<()> {
     for option in options {
         let key = match option {

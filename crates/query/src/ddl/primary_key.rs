@@ -1,5 +1,5 @@
-//! ADD PRIMARY KEY: rows are stored in the order of their key, so the table is made anew with the key, filled from the old one and
-//! takes its name and place, all in one transaction. (`pgbench -i` declares its keys in this way.)
+//! Binds ADD PRIMARY KEY. Rows are stored in key order, so the table is rebuilt: in one transaction, a new table with
+//! the key is created, filled from the old one and swapped in. `pgbench -i` adds its keys this way.
 
 use super::create::column_names;
 use super::{Binder, Bound, Step, quoted};
@@ -31,8 +31,8 @@ impl Binder<'_> {
             }
         }
         let refuse = |why: &str| {
-            Error::unsupported(format!("a primary key cannot be added to table \"{}\": {why}", table.name))
-                .hint("Create a table with the key and INSERT … SELECT from this one.")
+            Error::unsupported(format!("cannot add a primary key to table \"{}\" because {why}", table.name))
+                .hint("Create a new table with the key, and copy the rows with INSERT … SELECT.")
         };
         if self.catalog.endpoints.values().any(|e| e.depends_on.contains(&table.id)) {
             return Err(refuse("endpoints depend on it"));
@@ -42,10 +42,10 @@ impl Binder<'_> {
                 || matches!(&t.fragmentation, Fragmentation::Derived { parent, .. } if *parent == table.id)
         };
         if !table.foreign_keys.is_empty() || self.catalog.tables.values().any(|t| child(t)) {
-            return Err(refuse("it takes part in foreign keys or co-location"));
+            return Err(refuse("it is involved in a foreign key or co-location"));
         }
         if table.fragments.are_salted() {
-            return Err(refuse("a key of it is salted"));
+            return Err(refuse("it has a salted key"));
         }
         let mut sites: Vec<String> = vec![];
         for id in table.fragments.iter().flat_map(|f| &f.replicas) {
@@ -65,14 +65,14 @@ impl Binder<'_> {
             Fragmentation::Hash(by) if implicit_hash => {
                 let by = column_names(table, by);
                 let count = u32::try_from(table.fragments.len()).unwrap_or(u32::MAX);
-                // Hashed by the hidden key means that no choice was made.
+                // Hashing by the hidden row ID is the default, not an explicit choice.
                 if by.iter().any(|c| c == atoll_model::ROW_ID_COLUMN) {
                     (NewFragmentation::Default, Some(count))
                 } else {
                     (NewFragmentation::Hash(by), Some(count))
                 }
             }
-            _ => return Err(refuse("its fragments are declared one by one")),
+            _ => return Err(refuse("its fragments were declared explicitly")),
         };
         let free_name =
             |label| atoll_model::choose_name(&table.name, "", label, |name| self.catalog.names.contains_key(name));

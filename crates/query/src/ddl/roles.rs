@@ -1,13 +1,13 @@
-//! CREATE, ALTER and DROP ROLE.
+//! Binds CREATE ROLE, ALTER ROLE and DROP ROLE.
 
 use super::Bound;
 use crate::pg::parse::RoleAttributes;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, RoleChange, SqlType, Value, text};
 
-/// Binds `CREATE ROLE`. What it is made a member of is not part of it.
+/// Binds `CREATE ROLE`. Role memberships are bound separately.
 ///
 /// # Errors
-/// A verifier that cannot be made, a time that is none.
+/// Fails if the password verifier cannot be generated or VALID UNTIL is invalid.
 pub(crate) fn create_role(
     name: &str,
     attributes: &RoleAttributes,
@@ -25,10 +25,11 @@ pub(crate) fn create_role(
 /// Binds `ALTER ROLE`.
 ///
 /// # Errors
-/// As [`create_role`].
+/// See [`create_role`].
 pub(crate) fn alter_role(name: String, attributes: &RoleAttributes) -> Result<Bound> {
     if !attributes.in_roles.is_empty() {
-        return Err(Error::new(ErrorKind::Syntax, "IN ROLE belongs to CREATE ROLE").hint("GRANT the role."));
+        return Err(Error::new(ErrorKind::Syntax, "IN ROLE is allowed only in CREATE ROLE")
+            .hint("Use GRANT to add role membership."));
     }
     let attributes = change(attributes)?;
     Ok(Bound::one("ALTER ROLE", CatalogCommand::AlterRole { name, attributes }))
@@ -51,7 +52,7 @@ fn change(attributes: &RoleAttributes) -> Result<RoleChange> {
         "infinity" => Ok(None),
         text => match text::parse(&SqlType::TimestampTz(None), text)? {
             Value::TimestampTz(micros) => Ok(Some(micros)),
-            _ => Err(Error::internal("a time was read as something else")),
+            _ => Err(Error::internal("VALID UNTIL did not parse to a timestamp")),
         },
     });
     Ok(RoleChange {
@@ -70,7 +71,6 @@ fn password(attributes: &RoleAttributes) -> Result<Option<Option<String>>> {
     if atoll_ports::scram::Verifier::parse(text).is_some() {
         return Ok(Some(Some(text.clone())));
     }
-    let verifier = atoll_ports::scram::verifier(text)
-        .map_err(|_| Error::internal("the operating system gives no random numbers"))?;
+    let verifier = atoll_ports::scram::verifier(text).map_err(|_| Error::internal("could not generate random salt"))?;
     Ok(Some(Some(verifier)))
 }

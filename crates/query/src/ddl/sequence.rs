@@ -1,4 +1,4 @@
-//! Sequences: their own, and those of serial and identity columns.
+//! Binds standalone sequences and the sequences of serial and identity columns.
 
 use super::{Binder, Bound, types};
 use crate::pg::parse::AddIdentity;
@@ -46,7 +46,7 @@ impl Binder<'_> {
             let value = value.unwrap_or(sequence.start);
             if value < sequence.min || value > sequence.max {
                 return Err(invalid(format!(
-                    "RESTART value ({value}) is outside of the sequence's bounds ({} … {})",
+                    "RESTART value ({value}) must be between MINVALUE ({}) and MAXVALUE ({})",
                     sequence.min, sequence.max
                 )));
             }
@@ -74,7 +74,7 @@ impl Binder<'_> {
     }
 }
 
-/// The sequence behind a serial or identity column, under the name that PostgreSQL gives it.
+/// Defines the sequence of a serial or identity column, using PostgreSQL's default name.
 pub(super) fn owned(
     catalog: &Catalog,
     table: &str,
@@ -115,7 +115,9 @@ fn define(name: String, ty: &SqlType, options: &[SequenceOptions]) -> Result<New
     let min = min.unwrap_or(if increment > 0 { 1 } else { least });
     let max = max.unwrap_or(if increment > 0 { greatest } else { -1 });
     if min < least || max > greatest || min >= max {
-        return Err(invalid(format!("MINVALUE ({min}) must be less than MAXVALUE ({max}), both within {ty}")));
+        return Err(invalid(format!(
+            "MINVALUE ({min}) must be less than MAXVALUE ({max}), and both must be in range for type {ty}"
+        )));
     }
     let start = start.unwrap_or(if increment > 0 { min } else { max });
     if start < min {
@@ -131,7 +133,7 @@ fn number(expr: &datafusion::sql::sqlparser::ast::Expr) -> Result<i64> {
     let text = expr.to_string().replace(' ', "");
     match atoll_model::text::parse(&SqlType::Int8, &text)? {
         Value::Int8(n) => Ok(n),
-        _ => Err(invalid(format!("a number is needed, not {text}"))),
+        _ => Err(invalid(format!("invalid integer value: {text}"))),
     }
 }
 

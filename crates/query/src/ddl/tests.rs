@@ -1,4 +1,4 @@
-//! DDL by example: what a statement binds to, and that the catalog takes it.
+//! Tests of what DDL statements bind to, and that the catalog accepts the result.
 
 use super::*;
 use crate::pg::parse::parse;
@@ -21,7 +21,7 @@ fn run(catalog: &mut Catalog, sql: &str) -> Result<Vec<Step>> {
 }
 
 fn refused(catalog: &Catalog, sql: &str) -> (ErrorKind, String) {
-    let error = run(&mut catalog.clone(), sql).err().unwrap_or_else(|| panic!("{sql} is taken"));
+    let error = run(&mut catalog.clone(), sql).err().unwrap_or_else(|| panic!("{sql} was accepted"));
     (error.kind(), error.message().to_string())
 }
 
@@ -145,10 +145,10 @@ fn adopted_tables() {
          CREATE TABLE p_hk PARTITION OF p FOR VALUES IN ('hk') TABLESPACE pg OPTIONS (table 'p');",
     )
     .expect("tables");
-    // Its rows have to fulfil the CHECK.
+    // The existing rows must satisfy the CHECK.
     assert!(matches!(&steps[1], Step::Check { sql, .. } if sql.contains("NOT (n > 0)")), "{steps:?}");
     let adopted = |table: &str| {
-        let fragments = &catalog.table(table).expect("it was made").fragments;
+        let fragments = &catalog.table(table).expect("the table exists").fragments;
         fragments.iter().flat_map(|f| f.adopted.values().cloned()).collect::<Vec<_>>()
     };
     assert_eq!((adopted("t"), adopted("p")), (vec!["shop.t".into()], vec!["public.p".into()]));
@@ -203,26 +203,27 @@ fn imported_schemas() {
     ];
     let state = SessionContext::new().state();
     let import = |catalog: &Catalog, chosen: Chosen| {
-        let site = catalog.site("pg").expect("it was made").clone();
+        let site = catalog.site("pg").expect("the site exists").clone();
         Binder { catalog, state: &state }.import_schema(&site, "shop", &chosen, &tables)
     };
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-    let error = import(&catalog, Chosen::All).expect_err("some cannot be carried");
+    let error = import(&catalog, Chosen::All).expect_err("some tables cannot be imported");
     let detail = error.detail_text().unwrap_or_default();
     let reasons: Vec<&str> = detail.lines().collect();
     assert_eq!(
         reasons[..2],
-        ["c: column \"p\" is of type point", "d: it has neither a primary key nor a unique index without NULLs",]
+        ["c: column \"p\" has unsupported type point", "d: no primary key or unique index on NOT NULL columns",]
     );
-    assert!(reasons[2].starts_with("e: column \"t\" has the default unheard_of(1): "), "{detail}");
-    assert_eq!(error.hint_text(), Some("EXCEPT (\"c\", \"d\", \"e\") leaves them out."));
-    let missing = import(&catalog, Chosen::Only(names(&["a", "z"]))).expect_err("there is no z");
+    assert!(reasons[2].starts_with("e: column \"t\" has unsupported default unheard_of(1): "), "{detail}");
+    assert_eq!(error.hint_text(), Some("Use EXCEPT (\"c\", \"d\", \"e\") to skip them."));
+    let missing = import(&catalog, Chosen::Only(names(&["a", "z"]))).expect_err("table z does not exist");
     assert_eq!(missing.kind(), ErrorKind::UndefinedTable);
 
-    let bound = import(&catalog, Chosen::AllBut(names(&["c", "d", "e"]))).expect("these can be carried");
+    let bound =
+        import(&catalog, Chosen::AllBut(names(&["c", "d", "e"]))).expect("the remaining tables can be imported");
     for step in bound.steps {
         let Step::Apply(command) = step else { panic!("{step:?}") };
-        catalog = catalog.apply(&command).expect("the catalog takes it");
+        catalog = catalog.apply(&command).expect("the catalog accepts the command");
     }
     let (a, b) = (catalog.table("a").expect("a"), catalog.table("b").expect("b"));
     assert_eq!(a.fragments[0].adopted.values().collect::<Vec<_>>(), ["shop.a"]);

@@ -1,18 +1,19 @@
-//! Topics, and their consumers.
+//! Binds DDL for topics and their consumers.
 
 use super::options::TableOptions;
 use super::{Binder, Bound, Step, options, quoted};
 use crate::pg::parse::{Again, CreateConsumer, CreateTable, PartitionKind, TableKind};
 use atoll_model::{BrokerTopic, CatalogCommand, Consumer, EVENT_ID, Error, ErrorKind, NewTable, Result, SiteEngine};
 
-/// CREATE TOPIC at a broker. Its table has no rows, and so no key.
+/// Binds CREATE TOPIC at a broker. The topic's table stores no rows, so it has no key.
 pub(super) fn at_broker(table: NewTable, broker: BrokerTopic, retention: Option<u64>) -> Bound {
     let table = Box::new(NewTable { primary_key: None, fragments: Some(1), ..table });
     Bound::one("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention, broker: Some(Box::new(broker)) })
 }
 
 impl Binder<'_> {
-    /// What a new table is at a broker, if it is a topic at one. A topic elsewhere may have the same options, so that one file serves for both.
+    /// Returns the broker definition if the new table is a topic at a broker. Topics at other sites accept the same
+    /// options, so that one schema file works for both.
     pub(super) fn broker_of(&self, create: &CreateTable, options: &TableOptions) -> Result<Option<BrokerTopic>> {
         let invalid = |message: String| Err(Error::new(ErrorKind::InvalidParameterValue, message));
         let is_broker = |site| self.catalog.service(site).is_some_and(|site| site.engine == SiteEngine::Kafka);
@@ -20,22 +21,25 @@ impl Binder<'_> {
             (TableKind::Topic, [site]) if is_broker(site) => site.clone(),
             (TableKind::Topic, _) => return Ok(None),
             _ if options.topic.is_none() && options.unknown_fields.is_none() => return Ok(None),
-            _ => return invalid("the options \"topic\" and \"unknown_fields\" are those of topics".into()),
+            _ => return invalid("options \"topic\" and \"unknown_fields\" are valid only for topics".into()),
         };
         const KNOWN: [&str; 5] = ["fragments", "retention", "sites", "topic", "unknown_fields"];
         if let Some((other, _)) = create.options.iter().find(|(name, _)| !KNOWN.contains(&name.as_str())) {
-            return invalid(format!("a topic at a broker has no option \"{other}\": it takes {}", KNOWN.join(", ")));
+            return invalid(format!(
+                "option \"{other}\" is not valid for a topic at a broker; valid options are {}",
+                KNOWN.join(", ")
+            ));
         }
         let key = match &create.partition_by {
             Some((PartitionKind::Hash, columns)) => columns.clone(),
-            Some(_) => return Err(Error::unsupported("a topic at a broker is partitioned by HASH alone")),
+            Some(_) => return Err(Error::unsupported("topics at a broker support only HASH partitioning")),
             None => vec![],
         };
         let name = options.topic.clone().unwrap_or_else(|| create.name.clone());
         let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
         if !(1..250).contains(&name.len()) || !name.chars().all(is_legal) {
             return invalid(format!(
-                "\"{name}\" is no name of a topic at Kafka: that has up to 249 ASCII letters, digits, '.', '_' and '-'"
+                "invalid Kafka topic name \"{name}\": must be 1 to 249 ASCII letters, digits, '.', '_' or '-'"
             ));
         }
         let (partitions, ignores_unknown_fields) =
@@ -49,7 +53,7 @@ impl Binder<'_> {
             changes.iter().find(|(option, _)| option != "retention" && option != "unknown_fields")
         {
             return Err(Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized parameter \"{option}\""))
-                .hint("ALTER TOPIC … SET takes retention and unknown_fields; ALTER TABLE takes topics, too."));
+                .hint("ALTER TOPIC … SET accepts retention and unknown_fields. Use ALTER TABLE for other changes."));
         }
         let options = options::read(changes, None)?;
         if let Some(retention) = options.retention {
@@ -77,7 +81,7 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Binds CREATE CONSUMER. Whoever applies it has tried whether its statements mean something.
+    /// Binds CREATE CONSUMER. The caller validates the consumer's statements before applying the result.
     pub(super) fn create_consumer(&self, new: &CreateConsumer) -> Result<Bound> {
         let definition = Box::new(new.definition()?);
         let depends_on = self.relations_named(definition.statements.iter().map(String::as_str))?;
@@ -97,7 +101,7 @@ impl Binder<'_> {
         let consumer = self.consumer(name)?;
         let definition = &consumer.definition;
         let (waiting, rejected) = (quoted(&definition.waiting()), quoted(&definition.rejected()));
-        // In one statement: what is rejected meanwhile stays where it is.
+        // Use one statement, so that events dead-lettered concurrently are not lost.
         let wait_again = format!(
             "WITH again AS (DELETE FROM {rejected} RETURNING {EVENT_ID}) \
              INSERT INTO {waiting} SELECT {EVENT_ID} FROM again ON CONFLICT DO NOTHING"
@@ -110,20 +114,22 @@ impl Binder<'_> {
                 vec![wait_again, format!("INSERT INTO {waiting} SELECT {EVENT_ID} FROM {topic} ON CONFLICT DO NOTHING")]
             }
             (Again::From(_), None) => {
-                let message = format!("topic \"{}\" is at no broker, and has no offsets", definition.topic);
+                let message =
+                    format!("topic \"{}\" has no offsets because it is not stored at a broker", definition.topic);
                 return Err(Error::new(ErrorKind::WrongObjectType, message));
             }
-            // A record without a value can never become an event, and it keeps its reason.
+            // A record without a value can never become an event, so it is not retried and keeps its reason.
             (Again::Rejected, Some(_)) => vec![format!("UPDATE {rejected} SET retry = true WHERE value <> ''::bytea")],
             (Again::All, Some(_)) => vec![format!("DELETE FROM {waiting}"), format!("DELETE FROM {rejected}")],
             (Again::From(offsets), Some(_)) => {
-                // Before the consumer has first asked the broker, its partitions are not known.
+                // The check passes if the consumer has not contacted the broker yet, because its partitions are then
+                // unknown.
                 bound.steps.extend(offsets.iter().map(|(partition, _)| Step::Check {
                     of: vec![],
                     sql: format!("SELECT 1 FROM {waiting} HAVING max(partition) < {partition}"),
-                    error: Error::new(ErrorKind::UndefinedObject, format!("there is no partition {partition}")),
+                    error: Error::new(ErrorKind::UndefinedObject, format!("partition {partition} does not exist")),
                 }));
-                // A negative end stops the consumer after its topic was recreated, until SEEK says where to continue.
+                // A negative end offset pauses the consumer after its topic was recreated, until SEEK sets a position.
                 let seek = |(partition, offset): &(u64, u64)| {
                     format!(
                         "INSERT INTO {waiting} VALUES ({partition}, {offset}, 0, now()) ON CONFLICT (partition) \

@@ -1,6 +1,6 @@
-//! Type names of SQL to [`SqlType`].
+//! Resolves SQL type names to [`SqlType`].
 //!
-//! Invariant: a name means what it means in PostgreSQL, or is refused; nothing is taken for a near relative.
+//! Invariant: a name either has its PostgreSQL meaning or is rejected. It is never mapped to a merely similar type.
 
 use crate::pg::parse::Statement;
 use crate::syntax;
@@ -10,20 +10,20 @@ use datafusion::sql::sqlparser::ast::{
 };
 use std::ops::ControlFlow;
 
-/// Most digits that a `numeric` carries.
+/// Maximum precision of a `numeric`.
 const MAX_PRECISION: u8 = 38;
 
-/// The type that a name stands for.
+/// Resolves a type name.
 ///
 /// # Errors
-/// `UndefinedObject`; `InvalidParameterValue` for bad modifiers; `NotSupported`.
+/// `UndefinedObject`, `InvalidParameterValue` for invalid modifiers, or `NotSupported`.
 pub fn sql_type(name: &DataType) -> Result<SqlType> {
     let unknown = || {
         Error::new(ErrorKind::UndefinedObject, format!("type \"{}\" does not exist", name.to_string().to_lowercase()))
     };
     let ty = match name {
         DataType::Array(ArrayElemTypeDef::SquareBracket(item, _)) => match sql_type(item)? {
-            // PostgreSQL does not tell `int[]` from `int[][]` either; one dimension is what is carried.
+            // Only one dimension is supported. PostgreSQL treats `int[]` and `int[][]` as the same type.
             SqlType::Array(_) => return Err(Error::unsupported("arrays of more than one dimension are not supported")),
             item => SqlType::Array(Box::new(item)),
         },
@@ -84,7 +84,7 @@ fn invalid(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidParameterValue, message.into())
 }
 
-/// Types named in a statement that want more digits of a second than there are, as the warnings about them name them.
+/// Returns the types in a statement whose fractional-second precision exceeds the maximum, formatted for the warning.
 pub fn reduced_digits(statement: &Statement) -> Vec<String> {
     let mut found = vec![];
     let mut look = |name: &DataType| found.extend(reduced(name));
@@ -122,7 +122,7 @@ fn reduced(name: &DataType) -> Option<String> {
     }
 }
 
-/// The integer type behind `smallserial`, `serial` and `bigserial`.
+/// Returns the integer type underlying `smallserial`, `serial` or `bigserial`.
 pub fn serial(name: &DataType) -> Option<SqlType> {
     let DataType::Custom(path, modifiers) = name else { return None };
     if path.0.len() != 1 || !modifiers.is_empty() {

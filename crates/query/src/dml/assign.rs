@@ -1,8 +1,8 @@
-//! Assignment: turning a value of one SQL type into a column's value, with the column's limits.
+//! Assignment casts: converts a value to a column's type and enforces the column's limits.
 //!
-//! Invariant: what is stored is a value of the column's type within its limits, or the statement fails; nothing is cut or
-//! rounded silently beyond what PostgreSQL's assignment casts do (numerics round to the column's scale, times to its digits of a
-//! second).
+//! Invariant: a stored value has the column's type and is within its limits, or the statement fails. Values are
+//! truncated or rounded only where PostgreSQL's assignment casts do so: numerics round to the column's scale, and times
+//! to its precision.
 
 use atoll_model::text;
 use atoll_model::{
@@ -12,10 +12,10 @@ use atoll_model::{
 
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 
-/// Assigns a value of type `from` to a column, in a session of this time zone.
+/// Converts a value of type `from` for storage in `column`, using the session time zone `zone`.
 ///
 /// # Errors
-/// `InvalidText`, `NumericOutOfRange`, `StringTooLong`, `DatatypeMismatch`: as PostgreSQL's assignment casts.
+/// `InvalidText`, `NumericOutOfRange`, `StringTooLong` or `DatatypeMismatch`, as for PostgreSQL's assignment casts.
 pub(crate) fn assign(value: Value, from: &SqlType, column: &Column, zone: &Zone) -> Result<Value> {
     convert(value, from, &column.ty, zone).map_err(|e| match e.kind() {
         ErrorKind::DatatypeMismatch => Error::new(
@@ -27,10 +27,10 @@ pub(crate) fn assign(value: Value, from: &SqlType, column: &Column, zone: &Zone)
     })
 }
 
-/// Converts an argument of EXECUTE to its parameter's type: see [`text::parse_parameter`].
+/// Converts an argument of EXECUTE to its parameter's type. See [`text::parse_parameter`].
 ///
 /// # Errors
-/// As [`convert`].
+/// See [`convert`].
 pub(crate) fn parameter(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -> Result<Value> {
     match (to, from, value) {
         (SqlType::Array(to), SqlType::Array(from), Value::Array(items)) => {
@@ -44,16 +44,16 @@ pub(crate) fn parameter(value: Value, from: &SqlType, to: &SqlType, zone: &Zone)
     }
 }
 
-/// The value of a type that equals another value; `None`: there is none, as it would have to be rounded or cut.
+/// Converts `value` to type `to` without loss. Returns `None` if it would have to be rounded or truncated.
 ///
 /// # Errors
-/// As [`convert`], for types that cannot be compared.
+/// See [`convert`]. Fails if the types are not comparable.
 pub(crate) fn equal(value: &Value, from: &SqlType, to: &SqlType, zone: &Zone) -> Result<Option<Value>> {
     let read;
     let (value, from) = match (value, to) {
         (Value::Text(text), SqlType::Char(_)) => (Value::Text(text.trim_end_matches(' ').to_owned()), from),
         (Value::Text(_), SqlType::Text | SqlType::Varchar(_)) => (value.clone(), from),
-        // A text says more than the type may hold.
+        // Parse without the type's modifiers, because the text may be more precise than the type.
         (Value::Text(_), _) => {
             read = to.of_parameter();
             (convert(value.clone(), from, &read, zone)?, &read)
@@ -70,10 +70,10 @@ pub(crate) fn equal(value: &Value, from: &SqlType, to: &SqlType, zone: &Zone) ->
     }
 }
 
-/// Converts a value between types, as an assignment cast does.
+/// Converts a value between types like an assignment cast.
 ///
 /// # Errors
-/// As [`assign`].
+/// See [`assign`].
 pub(crate) fn convert(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -> Result<Value> {
     if value.is_null() {
         return Ok(Value::Null);
@@ -110,7 +110,7 @@ pub(crate) fn convert(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -
             integer(i128::from(v.as_i64().unwrap_or_default()), to)?
         }
         (SqlType::Int2 | SqlType::Int4 | SqlType::Int8, Value::Numeric(n, scale)) => {
-            // Half away from zero, as PostgreSQL's numeric does.
+            // Round half away from zero, as PostgreSQL's numeric does.
             integer(text::rescale(n, scale, 0).ok_or_else(|| out_of_range(to))?, to)?
         }
         (SqlType::Int2 | SqlType::Int4 | SqlType::Int8, Value::Float4(f)) => float_to_integer(f64::from(f), to)?,
@@ -125,7 +125,7 @@ pub(crate) fn convert(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -
             }
             Value::Float4(narrow)
         }
-        // What the zone's clocks show.
+        // Convert to local time in the session time zone.
         (SqlType::Date | SqlType::Timestamp(_) | SqlType::Time(_), Value::TimestampTz(t)) => {
             convert(Value::Timestamp(zone.local(t)), &SqlType::Timestamp(None), to, zone)?
         }
@@ -138,7 +138,7 @@ pub(crate) fn convert(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -
         (SqlType::Timestamp(_), Value::Date(d)) => Value::Timestamp(midnight(d)?),
         (SqlType::TimestampTz(_), Value::Date(d)) => Value::TimestampTz(zone.moment(midnight(d)?)),
         (SqlType::Time(digits), Value::Timestamp(t)) => Value::Time(round_time(t.rem_euclid(MICROS_PER_DAY), *digits)),
-        // Text stands for anything: an untyped literal or parameter. What it says is checked here.
+        // Text can come from an untyped literal or parameter, so parse it as the target type.
         (_, Value::Text(t)) => match text::parse_in(to, &t, zone)? {
             Value::Text(t) => convert(Value::Text(t), &SqlType::Text, &unlimited(to), zone)?,
             v => v,
@@ -148,18 +148,18 @@ pub(crate) fn convert(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -
         (SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_), v) => {
             convert(Value::Text(text::to_text_in(from, &v, zone)), &SqlType::Text, to, zone)?
         }
-        _ => return Err(Error::new(ErrorKind::DatatypeMismatch, format!("{from} cannot become {to}"))),
+        _ => return Err(Error::new(ErrorKind::DatatypeMismatch, format!("cannot cast type {from} to {to}"))),
     })
 }
 
-/// The beginning of a day.
+/// Returns the timestamp of the start of a day.
 fn midnight(day: i32) -> Result<i64> {
     i64::from(day)
         .checked_mul(MICROS_PER_DAY)
         .ok_or_else(|| Error::new(ErrorKind::DatetimeOverflow, "date out of range for timestamp"))
 }
 
-/// Text types whose limits `text::parse` has applied already.
+/// Maps text-valued types to `text`, for values whose limits `text::parse` has already applied.
 fn unlimited(ty: &SqlType) -> SqlType {
     if ty.has_text_values() { SqlType::Text } else { ty.clone() }
 }
@@ -173,7 +173,7 @@ fn numeric(n: i128, scale: i8, limits: Option<(u8, i8)>) -> Result<Value> {
     {
         return Err(Error::new(
             ErrorKind::NumericOutOfRange,
-            format!("numeric without scale keeps {UNCONSTRAINED_SCALE} digits after the point"),
+            format!("unconstrained numeric supports at most {UNCONSTRAINED_SCALE} digits after the decimal point"),
         )
         .hint("Declare the column as numeric(precision, scale), or round the value."));
     }
@@ -252,7 +252,7 @@ mod tests {
             to(&Value::Text("1999-12-31 23:59:59.5".into()), &SqlType::Text, &whole),
             to(&Value::Text("1999-12-31 23:59:59".into()), &SqlType::Text, &plain),
         );
-        // Of a day's last moment, the day's end.
+        // The last microsecond of a day rounds up to 24:00:00.
         let last = Value::Timestamp(MICROS_PER_DAY - 1);
         assert_eq!(to(&last, &plain, &SqlType::Time(Some(3))), Some(Value::Time(MICROS_PER_DAY)));
         let list = SqlType::Array(Box::new(SqlType::Time(Some(2))));

@@ -1,4 +1,4 @@
-//! UPDATE and DELETE: find rows and their new values in one query, lock them, write.
+//! UPDATE and DELETE. One query finds the rows and computes their new values. The rows are then locked and written.
 
 use super::assign::assign;
 use super::insert::is_default;
@@ -20,14 +20,14 @@ use datafusion::sql::sqlparser::ast::{
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-/// How often a statement may meet rows that changed under it before it gives up with 40001. Each time it holds more locks, so this
-/// is reached only when ever new rows come into its reach.
+/// Maximum number of retries after concurrent row changes before the statement fails with 40001. Each retry keeps its
+/// locks, so the limit is reached only if new rows keep matching.
 const MAX_RETRIES: u32 = 100;
 
-/// Runs an UPDATE; `with` are the names of a WITH around it.
+/// Runs an UPDATE. `with` is the enclosing WITH clause, if any.
 ///
 /// # Errors
-/// Those of evaluation, locks, constraints and writing.
+/// Any error from evaluation, locking, constraint checks or writing.
 pub(crate) async fn update(cx: &StatementContext, statement: &Update, with: Option<&With>) -> Result<Changed> {
     let catalog = cx.txn.catalog();
     let (search, returning, assignments) = of_update(&catalog, statement, with)?;
@@ -66,10 +66,10 @@ pub(crate) async fn update(cx: &StatementContext, statement: &Update, with: Opti
     Ok(Changed { rows: new_rows.len() as u64, returned })
 }
 
-/// Runs a DELETE; `with` are the names of a WITH around it.
+/// Runs a DELETE. `with` is the enclosing WITH clause, if any.
 ///
 /// # Errors
-/// Those of evaluation, locks, foreign keys and writing.
+/// Any error from evaluation, locking, foreign key checks or writing.
 pub(crate) async fn delete(cx: &StatementContext, statement: &Delete, with: Option<&With>) -> Result<Changed> {
     let catalog = cx.txn.catalog();
     let (search, returning) = of_delete(&catalog, statement, with)?;
@@ -89,7 +89,7 @@ fn of_update(
     with: Option<&With>,
 ) -> Result<(Search, Option<Returning>, Assignments)> {
     if statement.limit.is_some() || !statement.order_by.is_empty() {
-        return Err(Error::new(ErrorKind::Syntax, "UPDATE takes neither ORDER BY nor LIMIT"));
+        return Err(Error::new(ErrorKind::Syntax, "ORDER BY and LIMIT are not allowed in UPDATE"));
     }
     let (table, alias) = target_of(catalog, &statement.table)?;
     let from = match &statement.from {
@@ -113,10 +113,13 @@ fn of_update(
 fn of_delete(catalog: &Catalog, statement: &Delete, with: Option<&With>) -> Result<(Search, Option<Returning>)> {
     let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &statement.from;
     let [from] = from.as_slice() else {
-        return Err(Error::new(ErrorKind::Syntax, "DELETE takes one table; further ones go after USING"));
+        return Err(Error::new(
+            ErrorKind::Syntax,
+            "DELETE must have exactly one target table; list other tables in USING",
+        ));
     };
     if statement.limit.is_some() || !statement.order_by.is_empty() {
-        return Err(Error::new(ErrorKind::Syntax, "DELETE takes neither ORDER BY nor LIMIT"));
+        return Err(Error::new(ErrorKind::Syntax, "ORDER BY and LIMIT are not allowed in DELETE"));
     }
     let (table, alias) = target_of(catalog, from)?;
     let using = statement.using.as_deref().unwrap_or_default();
@@ -133,10 +136,10 @@ fn of_delete(catalog: &Catalog, statement: &Delete, with: Option<&With>) -> Resu
     Ok((search, returning))
 }
 
-/// The search of an UPDATE or DELETE as SQL, for EXPLAIN; with the table's name.
+/// Returns the SQL that finds the target rows of an UPDATE or DELETE, and the table name. Used by EXPLAIN.
 ///
 /// # Errors
-/// Those of binding names.
+/// Any error from resolving names.
 pub(crate) fn search_of(catalog: &Catalog, statement: &Ast, with: Option<&With>) -> Result<Option<(String, String)>> {
     let search = match statement {
         Ast::Update(statement) => of_update(catalog, statement, with)?.0,
@@ -146,10 +149,10 @@ pub(crate) fn search_of(catalog: &Catalog, statement: &Ast, with: Option<&With>)
     Ok(Some((search.sql(), search.table.name.clone())))
 }
 
-/// The columns of RETURNING of an UPDATE or DELETE.
+/// Returns the RETURNING columns of an UPDATE or DELETE.
 ///
 /// # Errors
-/// Those of binding names and types.
+/// Any error from resolving names and types.
 pub(crate) async fn returned_columns(
     state: &SessionState,
     catalog: &Catalog,
@@ -201,21 +204,25 @@ fn project(
 
 fn target_of(catalog: &Catalog, from: &TableWithJoins) -> Result<(Arc<Table>, String)> {
     let TableFactor::Table { name, alias, .. } = &from.relation else {
-        return Err(Error::new(ErrorKind::Syntax, "the table to change must be named"));
+        return Err(Error::new(ErrorKind::Syntax, "target of UPDATE or DELETE must be a table name"));
     };
     if !from.joins.is_empty() {
-        return Err(Error::new(ErrorKind::Syntax, "joins go into FROM (UPDATE) or USING (DELETE)"));
+        return Err(Error::new(
+            ErrorKind::Syntax,
+            "target table cannot be a join; use FROM in UPDATE or USING in DELETE",
+        ));
     }
     let table = target(catalog, name)?;
     if catalog.at_broker(table.id).is_some() {
-        let message = format!("cannot change or delete events of topic \"{}\": they are at a broker", table.name);
+        let message =
+            format!("cannot update or delete events of topic \"{}\" because it is stored at a broker", table.name);
         return Err(Error::new(ErrorKind::WrongObjectType, message));
     }
     let alias = alias.as_ref().map_or_else(|| table.name.clone(), |a| fold(&a.name));
     Ok((table, alias))
 }
 
-/// What the tables of FROM or USING are called.
+/// Returns the names or aliases of the tables in FROM or USING.
 fn names_of(from: &[TableWithJoins]) -> Vec<String> {
     let mut factors = vec![];
     from.iter().for_each(|f| locking::collect(f, &mut factors));
@@ -226,19 +233,20 @@ fn list(from: &[TableWithJoins]) -> String {
     from.iter().map(|t| format!(", {t}")).collect()
 }
 
-/// Columns and what they are set to (`None`: DEFAULT).
+/// Binds the SET clause to column positions and values. A value of `None` means DEFAULT.
 ///
 /// # Errors
-/// `UndefinedColumn`, `Syntax` for a column set twice, `GeneratedAlways`.
+/// `UndefinedColumn`, `Syntax` for a column that is set twice, or `GeneratedAlways`.
 pub(super) fn bind_assignments(table: &Table, assignments: &[Assignment]) -> Result<Assignments> {
     let mut bound: Vec<(usize, Option<Expr>)> = vec![];
     let mut bind = |name: &datafusion::sql::sqlparser::ast::ObjectName, value: &Expr| -> Result<()> {
         let [part] = name.0.as_slice() else {
-            return Err(
-                Error::unsupported(format!("assignment to {name} is not supported")).hint("Name the column alone.")
-            );
+            return Err(Error::unsupported(format!("assignment to {name} is not supported"))
+                .hint("Use an unqualified column name."));
         };
-        let ident = part.as_ident().ok_or_else(|| Error::new(ErrorKind::Syntax, format!("assignment to {name}")))?;
+        let ident = part
+            .as_ident()
+            .ok_or_else(|| Error::new(ErrorKind::Syntax, format!("invalid assignment target {name}")))?;
         let at = column_position(table, ident)?;
         if bound.iter().any(|(b, _)| *b == at) {
             return Err(Error::new(
@@ -274,7 +282,7 @@ pub(super) fn bind_assignments(table: &Table, assignments: &[Assignment]) -> Res
     Ok(bound)
 }
 
-/// The nth value of `(…) = ROW (…)` or `(…) = (SELECT …)`.
+/// Extracts the value at index `at` from `(…) = ROW (…)` or `(…) = (SELECT …)`.
 fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
     let differ = || Error::new(ErrorKind::Syntax, "number of columns does not match number of values");
     match value {
@@ -282,7 +290,7 @@ fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
         Expr::Function(f) if f.name.to_string().eq_ignore_ascii_case("row") => match &f.args {
             FunctionArguments::List(list) if list.args.len() == count => match &list.args[at] {
                 FunctionArg::Unnamed(FunctionArgExpr::Expr(e)) => Ok(e.clone()),
-                other => Err(Error::new(ErrorKind::Syntax, format!("{other} in a row"))),
+                other => Err(Error::new(ErrorKind::Syntax, format!("invalid ROW element {other}"))),
             },
             _ => Err(differ()),
         },
@@ -298,7 +306,7 @@ fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
                         .any(|i| matches!(i, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..)))
                     {
                         return Err(Error::unsupported("assignment of * to several columns is not supported")
-                            .hint("Name the columns."));
+                            .hint("List the columns explicitly."));
                     }
                     if select.projection.len() != count {
                         return Err(differ());
@@ -325,11 +333,12 @@ struct Search {
     from: String,
     selection: Option<Expr>,
     values: Vec<String>,
-    /// What RETURNING needs of other tables.
+    /// Extra select-list items that RETURNING needs from other tables.
     extra: Vec<String>,
 }
 
-/// Whole rows of the table, each followed by the values to set and what RETURNING needs; with the SQL type of every column.
+/// The result of a [`Search`]: complete rows of the table, each followed by the new values and the extra RETURNING
+/// values, and the type of every column.
 struct Found {
     schema: SchemaRef,
     types: Vec<SqlType>,
@@ -337,7 +346,7 @@ struct Found {
 }
 
 impl Found {
-    /// Takes away what is there for RETURNING alone.
+    /// Splits off the values that only RETURNING needs.
     fn take_extra(&mut self, from: usize) -> Vec<Vec<Value>> {
         if self.types.len() == from {
             return vec![];
@@ -347,7 +356,8 @@ impl Found {
 }
 
 impl Search {
-    /// Finds and locks: what it returns is what the newest committed rows are, and nobody else can change them.
+    /// Finds and locks the target rows. The result reflects their latest committed versions, which no other transaction
+    /// can then change.
     async fn run(&self, cx: &StatementContext) -> Result<Found> {
         cx.txn.lock_table(&self.table, TableLock::Write).await?;
         let sql = self.sql();
@@ -360,7 +370,11 @@ impl Search {
             }
             cx.txn.begin_statement().await?;
         }
-        Err(Error::new(ErrorKind::SerializationFailure, "rows kept changing under the statement").hint("Run it again."))
+        Err(Error::new(
+            ErrorKind::SerializationFailure,
+            "could not serialize access due to repeated concurrent updates",
+        )
+        .hint("Retry the statement."))
     }
 
     fn sql(&self) -> String {
@@ -375,7 +389,7 @@ impl Search {
         format!("{with}SELECT {items} FROM {} AS {alias}{}{selection}", quote(&self.table.name), self.from)
     }
 
-    /// With FROM, a row may be found several times: PostgreSQL takes one of them, so does this.
+    /// Removes duplicate target rows, which a FROM clause can produce. As in PostgreSQL, an arbitrary match is used.
     fn distinct(&self, rows: Vec<Row>) -> Vec<Row> {
         if self.from.is_empty() {
             return rows;
@@ -387,7 +401,7 @@ impl Search {
             .collect()
     }
 
-    /// Locks the rows; true: one of them is no longer what the query saw.
+    /// Locks the rows. Returns true if any of them has changed since the query read it.
     async fn lock(&self, cx: &StatementContext, rows: &[Row]) -> Result<bool> {
         let mut keys: BTreeMap<usize, Vec<Vec<Value>>> = BTreeMap::new();
         for row in rows {
@@ -396,7 +410,7 @@ impl Search {
         }
         let mut changed = false;
         for (at, mut keys) in keys {
-            // One order for all: two statements over the same rows do not lock them crosswise.
+            // Lock in key order, so that two statements on the same rows do not deadlock.
             keys.sort_by(|a, b| {
                 let mut pairs = a.iter().zip(b);
                 pairs.find_map(|(x, y)| x.compare(y).filter(|o| o.is_ne())).unwrap_or(std::cmp::Ordering::Equal)

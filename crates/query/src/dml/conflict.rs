@@ -1,7 +1,7 @@
 //! INSERT … ON CONFLICT.
 //!
-//! Rows are taken one at a time: the key's values are locked over all fragments before the look-up, so between it and the write no
-//! other transaction can bring the conflict about.
+//! Rows are processed one at a time. The key values are locked across all fragments before the lookup, so no other
+//! transaction can create a conflict between the lookup and the write.
 
 use super::assign::assign;
 use super::{carried, check_rows, column_position, evaluate, params};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// A bound ON CONFLICT clause.
 pub(super) struct Plan {
-    /// Keys that may conflict; `None` in it is the primary key.
+    /// The arbiter keys. An index of `None` means the primary key.
     arbiters: Vec<(Option<IndexId>, Vec<ColumnId>)>,
     action: Action,
 }
@@ -27,7 +27,7 @@ enum Action {
     Update(Update),
 }
 
-/// DO UPDATE: expressions over the row that is there, followed by the row proposed (`excluded`).
+/// A bound DO UPDATE. Its expressions range over the existing row followed by the proposed row (`excluded`).
 struct Update {
     positions: Vec<usize>,
     values: Vec<Arc<dyn PhysicalExpr>>,
@@ -98,10 +98,10 @@ impl Plan {
         Ok(Plan { arbiters: arbiters.into_iter().map(|(id, _, columns)| (id, columns)).collect(), action })
     }
 
-    /// Inserts rows, or does what the clause says; returns the rows inserted or updated.
+    /// Inserts each row or applies the conflict action. Returns the rows that were inserted or updated.
     ///
     /// # Errors
-    /// Those of constraints and writing; `Cardinality` when one command would update a row twice.
+    /// Any error from constraint checks or writing. `Cardinality` if the command would update a row twice.
     pub(super) async fn run(&self, cx: &StatementContext, table: &Arc<Table>, rows: Vec<Row>) -> Result<Vec<Row>> {
         let mut affected: Vec<Row> = vec![];
         for row in rows {
@@ -162,7 +162,7 @@ impl Update {
         let old = alias;
         let (there, proposed) = (rows::under_name(old, &one)?, rows::under_name("excluded", &one)?);
         let df_schema = there.join(&proposed).map_err(crate::read::map_error)?;
-        // A bare column means the row that is there, as in PostgreSQL: qualify it before binding.
+        // An unqualified column refers to the existing row, so qualify it before binding.
         let bind = |expr: &datafusion::sql::sqlparser::ast::Expr| {
             let mut expr = qualify(expr.clone(), table, old);
             params::substitute(&mut expr, &cx.param_types, &cx.params)?;
@@ -191,7 +191,7 @@ impl Update {
         })
     }
 
-    /// The new row; `None`: the condition does not hold.
+    /// Computes the updated row. Returns `None` if the WHERE condition is not true.
     fn apply(&self, table: &Table, old: &Row, excluded: &Row, zone: &Zone) -> Result<Option<Row>> {
         let both: Vec<Row> = vec![old.iter().chain(excluded).cloned().collect()];
         if let Some(condition) = &self.condition {

@@ -1,4 +1,4 @@
-//! COPY … FROM STDIN: batches from the entrance become rows of the table.
+//! COPY … FROM STDIN: writes the decoded batches to the table.
 
 use super::{check_rows, defaults};
 use crate::rows;
@@ -10,11 +10,11 @@ use atoll_ports::site::RowChange;
 use datafusion::arrow::array::RecordBatch;
 use std::sync::Arc;
 
-/// Rows written at a time, while the next ones are made: few enough that the lists of them on the way into a store stay small for the allocator, which would
-/// fetch larger ones from the system and give them back each time.
+/// Rows per write. Small enough that the allocator reuses the row vectors instead of mapping and unmapping memory for
+/// each write.
 const AT_ONCE: usize = 4096;
 
-/// Takes the rows of a COPY within the statement's transaction.
+/// Writes the rows of a COPY in the statement's transaction.
 pub(crate) struct CopySink {
     cx: StatementContext,
     table: Arc<Table>,
@@ -25,7 +25,7 @@ pub(crate) struct CopySink {
 }
 
 impl CopySink {
-    /// A sink for rows that give the columns at `positions`.
+    /// Creates a sink for rows that supply the columns at `positions`.
     pub(crate) fn new(cx: StatementContext, table: Arc<Table>, positions: Vec<usize>) -> Self {
         let missing = (0..table.columns.len()).filter(|p| !positions.contains(p)).collect();
         let types = positions.iter().map(|p| table.columns[*p].ty.clone()).collect();
@@ -55,7 +55,7 @@ impl CopySink {
         self.cx.txn.write(&self.table, rows.into_iter().map(RowChange::Insert).collect()).await
     }
 
-    /// Whether the data's columns are the table's, in order, with nothing to fill in.
+    /// Returns true if the input has all columns of the table in order, so no defaults are needed.
     fn whole(&self) -> bool {
         self.missing.is_empty() && self.positions.iter().enumerate().all(|(i, p)| i == *p)
     }
@@ -73,7 +73,7 @@ impl RowSink for CopySink {
         let mut next = parts.next();
         while let Some(given) = next {
             let given = given.await.map_err(|panic| Error::internal(panic.to_string()))??;
-            // The next ones are made while these are written.
+            // Convert the next chunk while this one is being written.
             next = parts.next();
             self.write(given).await?;
         }

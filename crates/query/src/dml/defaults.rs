@@ -1,13 +1,13 @@
-//! Values for columns that a statement leaves out: serials, identities, hidden keys, DEFAULT expressions, NULL.
+//! Default values for omitted columns: serials, identities, hidden keys, DEFAULT expressions or NULL.
 
 use super::assign::assign;
 use crate::session::context::StatementContext;
 use atoll_model::{Generated, Result, Row, SqlType, Table, Value, Zone};
 
-/// Fills the columns at `missing` (ascending positions) of whole rows.
+/// Fills in the defaults of the columns at `missing`, given as ascending positions, in full-width rows.
 ///
 /// # Errors
-/// `SequenceExhausted`, and whatever a DEFAULT expression meets.
+/// `SequenceExhausted`, or any error from a DEFAULT expression.
 pub(crate) async fn fill(cx: &StatementContext, table: &Table, rows: &mut [Row], missing: &[usize]) -> Result<()> {
     if rows.is_empty() {
         return Ok(());
@@ -29,7 +29,7 @@ pub(crate) async fn fill(cx: &StatementContext, table: &Table, rows: &mut [Row],
             }
         } else if let Some(default) = &column.default {
             let (types, values) = cx.evaluate_default(default, rows.len())?;
-            // What the definition's text says, it says in UTC.
+            // Text in a stored definition is interpreted in UTC.
             let zone = if types[0] == SqlType::Text { &Zone::UTC } else { cx.zone() };
             for (row, mut value) in rows.iter_mut().zip(values) {
                 row[at] = assign(value.pop().unwrap_or(Value::Null), &types[0], column, zone)?;

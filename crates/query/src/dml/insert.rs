@@ -1,4 +1,4 @@
-//! INSERT: rows from VALUES or a query, missing columns filled in, checked, and written where they belong.
+//! INSERT: takes rows from VALUES or a query, fills in defaults, checks constraints and writes the rows.
 
 use super::assign::assign;
 use super::returning::Returning;
@@ -16,19 +16,19 @@ use datafusion::sql::sqlparser::ast::{Expr, FunctionArguments, Insert, OnInsert,
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// Rows written by one call to the transaction: bounds the memory of `INSERT … SELECT` and COPY beside the write set itself.
+/// Rows per write call. Bounds the memory that `INSERT … SELECT` and COPY use in addition to the write set.
 const CHUNK: usize = 8192;
 
-/// Runs an INSERT whose parameters are in `cx`; `with` are the names of a WITH around it.
+/// Runs an INSERT with the parameters in `cx`. `with` is the enclosing WITH clause, if any.
 ///
 /// # Errors
-/// Those of evaluation, constraints and writing.
+/// Any error from evaluation, constraint checks or writing.
 pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Option<&With>) -> Result<Changed> {
     let TableObject::TableName(name) = &statement.table else {
-        return Err(Error::unsupported("INSERT into something other than a table is not supported"));
+        return Err(Error::unsupported("target of INSERT must be a table"));
     };
     if statement.or.is_some() || statement.ignore || statement.overwrite || statement.replace_into {
-        return Err(Error::new(ErrorKind::Syntax, "this form of INSERT is not PostgreSQL's"));
+        return Err(Error::new(ErrorKind::Syntax, "this form of INSERT is not valid in PostgreSQL"));
     }
     let table = target(&cx.txn.catalog(), name)?;
     cx.txn.lock_table(&table, TableLock::Write).await?;
@@ -45,7 +45,7 @@ pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Opti
     let on_conflict = match &statement.on {
         None => None,
         Some(OnInsert::OnConflict(on)) => Some(conflict::Plan::bind(cx, &table, on, &name_of(statement, &table))?),
-        Some(_) => return Err(Error::new(ErrorKind::Syntax, "use ON CONFLICT instead of ON DUPLICATE KEY")),
+        Some(_) => return Err(Error::new(ErrorKind::Syntax, "ON DUPLICATE KEY is not supported; use ON CONFLICT")),
     };
     let mut rows = source.rows;
     source.defaults.fill(cx, &table, &mut rows).await?;
@@ -62,15 +62,15 @@ pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Opti
     Ok(Changed { rows: affected.len() as u64, returned })
 }
 
-/// What the table is called in ON CONFLICT and RETURNING.
+/// Returns the name or alias by which ON CONFLICT and RETURNING refer to the table.
 fn name_of(statement: &Insert, table: &Table) -> String {
     statement.table_alias.as_ref().map_or_else(|| table.name.clone(), |a| fold(&a.alias))
 }
 
-/// The columns of RETURNING.
+/// Returns the RETURNING columns of an INSERT.
 ///
 /// # Errors
-/// Those of binding names and types.
+/// Any error from resolving names and types.
 pub(crate) fn returned_columns(
     state: &SessionState,
     catalog: &Catalog,
@@ -82,10 +82,10 @@ pub(crate) fn returned_columns(
     returning.map_or(Ok(vec![]), |r| r.columns(state, &table, None))
 }
 
-/// Checks and writes whole rows.
+/// Checks and writes full-width rows.
 ///
 /// # Errors
-/// Those of constraints and writing.
+/// Any error from constraint checks or writing.
 pub(crate) async fn insert_rows(cx: &StatementContext, table: &Arc<Table>, rows: &[Row]) -> Result<()> {
     check_rows(cx, table, rows)?;
     for chunk in rows.chunks(CHUNK) {
@@ -114,16 +114,16 @@ fn named_columns(table: &Table, statement: &Insert) -> Result<Vec<usize>> {
     Ok(positions)
 }
 
-/// Which columns of which rows take their default.
+/// The cells that receive their default value.
 struct Defaults {
-    /// Columns that no row gives.
+    /// Columns that use the default in every row.
     all: Vec<usize>,
-    /// Single `DEFAULT`s: (row, column).
+    /// Individual `DEFAULT` entries, as (row, column).
     single: Vec<(usize, usize)>,
 }
 
 impl Defaults {
-    /// Identity columns take the next value, whatever was given.
+    /// Makes identity columns use their sequence and ignore any supplied value.
     fn take_identities(&mut self, table: &Table) {
         for (at, column) in table.columns.iter().enumerate() {
             if column.generated.is_some() && !self.all.contains(&at) {
@@ -198,7 +198,8 @@ impl Source {
         Ok(Source { rows: source.0, defaults: Defaults { all, single: source.1 } })
     }
 
-    /// Literals, parameters and DEFAULT are taken as they stand; lists with expressions are evaluated by the engine.
+    /// Builds rows from VALUES lists. Literals, parameters and DEFAULT are used directly, and other expressions are
+    /// evaluated by the engine.
     async fn from_values(
         cx: &StatementContext,
         table: &Table,
@@ -242,7 +243,7 @@ impl Source {
     }
 }
 
-/// In MySQL a text may stand in double quotes. Here that is a column, and VALUES has none.
+/// Adds a hint if an undefined column looks like a MySQL-style string in double quotes.
 fn about_quotes(error: Error, expr: &Expr) -> Error {
     let mut text = None;
     let _ = syntax::expressions(expr, |part| match part {
@@ -253,15 +254,17 @@ fn about_quotes(error: Error, expr: &Expr) -> Error {
         _ => ControlFlow::Continue(()),
     });
     match text.filter(|_| error.kind() == ErrorKind::UndefinedColumn) {
-        Some(text) => error.hint(format!("Double quotes name a column. A text stands in single quotes: '{text}'.")),
+        Some(text) => {
+            error.hint(format!("Double quotes denote a column name. Use single quotes for a string literal: '{text}'."))
+        }
         None => error,
     }
 }
 
-/// Rows of an INSERT that takes no longer than one by key.
+/// Maximum number of rows in an INSERT that counts as cheap.
 const FEW: usize = 4;
 
-/// Whether an INSERT has a few rows of values that are taken as they stand, as are the defaults of the other columns.
+/// Returns true if an INSERT has only a few rows, and neither its values nor the table's defaults need evaluation.
 pub(crate) fn is_brief(statement: &Insert, catalog: &Catalog) -> bool {
     let TableObject::TableName(name) = &statement.table else { return false };
     let computes = |column: &Column| column.default.as_ref().is_some_and(|default| default.contains('('));
@@ -281,7 +284,7 @@ pub(crate) fn is_brief(statement: &Insert, catalog: &Catalog) -> bool {
         && values.rows.iter().all(|row| row.content.iter().all(stands))
 }
 
-/// `now()` and `CURRENT_TIMESTAMP`: too common to be planned each time.
+/// Evaluates `now()` and `CURRENT_TIMESTAMP` directly. They are too common to plan each time.
 fn instant(cx: &StatementContext, expr: &Expr) -> Option<(SqlType, Value)> {
     is_now(expr).then(|| (SqlType::TimestampTz(None), Value::TimestampTz(cx.access.transaction_start())))
 }

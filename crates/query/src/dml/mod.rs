@@ -1,9 +1,10 @@
-//! Statements that change rows: INSERT, UPDATE, DELETE, COPY FROM.
+//! Data modification statements: INSERT, UPDATE, DELETE and COPY FROM.
 //!
-//! All work with *row images*: expressions are evaluated once, here, and what travels to the copies are the resulting rows, so
-//! `now()`, `random()`, defaults and serials never differ between copies. In `READ COMMITTED`, a row that changed between the
-//! statement's snapshot and its lock makes the statement run again on a newer snapshot, with the locks that it has: what
-//! PostgreSQL does row by row (EvalPlanQual), done for the statement as a whole, so a statement sees one snapshot.
+//! All of them work with *row images*. Expressions are evaluated once, here, and the resulting rows are sent to the
+//! replicas, so `now()`, `random()`, defaults and serials never differ between replicas. In `READ COMMITTED`, if a row
+//! changes between the statement's snapshot and its lock, the statement is retried on a newer snapshot and keeps its
+//! locks. PostgreSQL does this per row (EvalPlanQual). Retrying the whole statement means that it sees a single
+//! snapshot.
 
 pub(crate) mod assign;
 mod change;
@@ -32,18 +33,18 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::sql::sqlparser::ast::{Ident, ObjectName, Statement as Ast, With};
 use std::sync::Arc;
 
-/// What a statement that changes rows did.
+/// The result of a DML statement.
 pub(crate) struct Changed {
-    /// How many rows.
+    /// The number of affected rows.
     pub(crate) rows: u64,
-    /// The rows of RETURNING.
+    /// The columns and rows of RETURNING.
     pub(crate) returned: Option<(Vec<ResultColumn>, Vec<Row>)>,
 }
 
-/// The columns of a statement's RETURNING.
+/// Returns the columns of a statement's RETURNING clause.
 ///
 /// # Errors
-/// Those of binding names and types.
+/// Any error from resolving names and types.
 pub(crate) async fn returned_columns(
     state: &SessionState,
     catalog: &Catalog,
@@ -56,37 +57,40 @@ pub(crate) async fn returned_columns(
     }
 }
 
-/// Whether a statement takes no longer than one by key.
+/// Returns true if the statement is as cheap as a keyed statement.
 pub(crate) fn is_brief(statement: &Statement, catalog: &Catalog) -> bool {
     let Statement::Sql(ast) = statement else { return false };
     matches!(ast.as_ref(), Ast::Insert(insert) if insert::is_brief(insert, catalog))
 }
 
-/// The table that a statement writes to.
+/// Resolves the target table of a DML statement.
 ///
 /// # Errors
-/// `UndefinedTable`, `WrongObjectType` for views.
+/// `UndefinedTable`, or `WrongObjectType` for a view.
 pub(crate) fn target(catalog: &Catalog, name: &ObjectName) -> Result<Arc<Table>> {
     let name = crate::session::names::relation(name)?;
     if catalog.materialized(&name).is_some() {
         return Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change materialized view \"{name}\""))
-            .hint("REFRESH MATERIALIZED VIEW brings what its query gives now."));
+            .hint("Use REFRESH MATERIALIZED VIEW to update its contents."));
     }
     if let Some(table) = catalog.table(&name) {
         return Ok(table.clone());
     }
     if catalog.view(&name).is_some() {
         return Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change view \"{name}\""))
-            .hint("Write to the tables that the view reads."));
+            .hint("Write to the underlying tables instead."));
     }
     if let Some((table, _)) = catalog.fragment(&name) {
-        return Err(Error::unsupported(format!("\"{name}\" is a fragment of \"{}\"", table.name))
-            .hint(format!("Write to \"{}\": the row finds its fragment.", table.name)));
+        return Err(Error::unsupported(format!(
+            "cannot write directly to fragment \"{name}\" of table \"{}\"",
+            table.name
+        ))
+        .hint(format!("Write to \"{}\" instead. Rows are routed to their fragments automatically.", table.name)));
     }
     Err(Error::new(ErrorKind::UndefinedTable, format!("relation \"{name}\" does not exist")))
 }
 
-/// Position of a column that a statement names.
+/// Returns the position of a visible column.
 ///
 /// # Errors
 /// `UndefinedColumn`.
@@ -100,7 +104,7 @@ pub(crate) fn column_position(table: &Table, name: &Ident) -> Result<usize> {
     })
 }
 
-/// Has rows be what a leaderless table makes of them, so that RETURNING shows that.
+/// Normalizes rows to the form in which a leaderless table stores them, so that RETURNING shows the stored values.
 fn as_stored(table: &Table, rows: &mut [Row]) {
     if let Some(rules) = atoll_model::leaderless::Rules::of(table) {
         rows.iter_mut().for_each(|row| rules.normalise(row));
@@ -124,7 +128,7 @@ pub(crate) fn check_rows(cx: &StatementContext, table: &Table, rows: &[Row]) -> 
         let array =
             expr.evaluate(&batch).and_then(|v| v.into_array(batch.num_rows())).map_err(crate::read::map_error)?;
         let Some(passed) = array.as_boolean_opt() else { continue };
-        // NULL passes, as the standard says.
+        // As in the SQL standard, NULL satisfies the constraint.
         if let Some(bad) = (0..rows.len()).find(|i| passed.is_valid(*i) && !passed.value(*i)) {
             return Err(Error::new(
                 ErrorKind::CheckViolation,
@@ -138,7 +142,7 @@ pub(crate) fn check_rows(cx: &StatementContext, table: &Table, rows: &[Row]) -> 
     Ok(())
 }
 
-/// Checks NOT NULL alone.
+/// Checks only the NOT NULL constraints.
 ///
 /// # Errors
 /// `NotNullViolation`, with PostgreSQL's detail.
@@ -173,17 +177,17 @@ fn failing_row(table: &Table, row: &[Value], zone: &Zone) -> String {
     format!("Failing row contains ({}).", shown.join(", "))
 }
 
-/// Types and Arrow schema of a table's whole rows.
+/// Returns the SQL types and Arrow schema of all columns of a table.
 pub(crate) fn carried(table: &Table) -> (Vec<SqlType>, datafusion::arrow::datatypes::SchemaRef) {
     let types = table.columns.iter().map(|c| c.ty.clone()).collect();
     let schema = rows::schema_of(table.columns.iter().map(|c| (c.name.as_str(), &c.ty)));
     (types, schema)
 }
 
-/// Evaluates compiled expressions over rows: the value of each for each row, with its SQL type.
+/// Evaluates compiled expressions over `rows`. Returns their SQL types, and one row of results per input row.
 ///
 /// # Errors
-/// What the expressions meet.
+/// Any evaluation error.
 pub(crate) fn evaluate(
     exprs: &[Arc<dyn PhysicalExpr>],
     schema: &datafusion::arrow::datatypes::SchemaRef,
@@ -196,7 +200,7 @@ pub(crate) fn evaluate(
     for expr in exprs {
         let field = expr.return_field(schema).map_err(crate::read::map_error)?;
         out_types.push(SqlType::of_field(&field).ok_or_else(|| {
-            Error::unsupported(format!("values of Arrow type {} have no SQL type", field.data_type()))
+            Error::unsupported(format!("Arrow type {} has no corresponding SQL type", field.data_type()))
         })?);
         columns
             .push(expr.evaluate(&batch).and_then(|v| v.into_array(batch.num_rows())).map_err(crate::read::map_error)?);
@@ -214,15 +218,15 @@ pub(crate) fn evaluate(
     Ok((out_types, out))
 }
 
-/// Quotes a name for SQL.
+/// Quotes an SQL identifier.
 pub(crate) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Whether a value may be given for a column at all.
+/// Rejects an explicit value for a GENERATED ALWAYS column.
 ///
 /// # Errors
-/// `Syntax`-class 428C9 in PostgreSQL; here `NotSupported` has no business: the column is GENERATED ALWAYS.
+/// `GeneratedAlways` (428C9).
 pub(crate) fn refuse_generated_always(column: &Column) -> Result<()> {
     match column.generated {
         Some(atoll_model::Generated::Always(_)) => Err(Error::new(

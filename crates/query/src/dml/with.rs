@@ -1,8 +1,8 @@
-//! WITH in front of a statement that changes rows, and statements that change rows inside WITH.
+//! WITH clauses on DML statements, and data-modifying statements in WITH.
 //!
-//! Invariant: in PostgreSQL all parts of such a statement see the database as it was before it, and know of each other only by
-//! RETURNING. Here they run one after the other, so it is taken only when no part looks at a table that another changes; then the
-//! order cannot be seen.
+//! Invariant: in PostgreSQL, all parts of such a statement see the same snapshot and communicate only through
+//! RETURNING. Here they run sequentially, so a statement is accepted only if no part uses a table that another part
+//! modifies. The order is then not observable.
 
 use super::{Changed, delete, insert, update};
 use crate::session::context::StatementContext;
@@ -16,7 +16,7 @@ use datafusion::sql::sqlparser::ast::{
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 
-/// The statement that changes rows which a query's body is.
+/// Returns the DML statement that forms the body of `query`, if there is one.
 pub(crate) fn changing(query: &Query) -> Option<&Ast> {
     match query.body.as_ref() {
         SetExpr::Insert(s) | SetExpr::Update(s) | SetExpr::Delete(s) | SetExpr::Merge(s) => Some(s),
@@ -24,15 +24,15 @@ pub(crate) fn changing(query: &Query) -> Option<&Ast> {
     }
 }
 
-/// Whether a query changes rows, itself or in its WITH.
+/// Returns true if the query modifies rows, in its body or in its WITH clause.
 pub(crate) fn changes_rows(query: &Query) -> bool {
     changing(query).is_some() || query.with.iter().flat_map(|w| &w.cte_tables).any(|cte| changes_rows(&cte.query))
 }
 
-/// Runs a statement that changes rows; returns its command tag as well.
+/// Runs a DML statement. Returns its command tag and result.
 ///
 /// # Errors
-/// Those of the statement.
+/// Any error from the statement.
 pub(crate) async fn run(cx: &StatementContext, ast: &Ast) -> Result<(&'static str, Changed)> {
     match ast {
         Ast::Query(query) => {
@@ -69,7 +69,7 @@ async fn run_query(cx: &StatementContext, query: &Query) -> Result<(&'static str
             };
             let scope = joined(Some(&settled), cte.query.with.as_ref())?;
             let (_, changed) = run_one(cx, statement, scope.as_ref()).await?;
-            // Without RETURNING, there is nothing that the name could stand for.
+            // Without RETURNING, the CTE has no result to reference.
             if let Some((columns, rows)) = changed.returned {
                 *cte.query = returned_query(&columns, &rows)?;
                 settled.cte_tables.push(cte);
@@ -86,20 +86,20 @@ async fn run_query(cx: &StatementContext, query: &Query) -> Result<(&'static str
     }
 }
 
-/// What RETURNING gave, as a query.
+/// Builds a constant query from the output of RETURNING.
 ///
 /// # Errors
-/// `Internal` when a type's name cannot be read back.
+/// `Internal` if a type name cannot be parsed back.
 pub(crate) fn returned_query(columns: &[ResultColumn], rows: &[atoll_model::Row]) -> Result<Query> {
     let names: Vec<String> = columns.iter().map(|c| c.name.clone()).collect();
     let types: Vec<_> = columns.iter().map(|c| c.ty.clone()).collect();
     constant_query(&names, &types, rows)
 }
 
-/// The names of an outer WITH and of an inner one as one WITH.
+/// Merges an outer and an inner WITH clause.
 ///
 /// # Errors
-/// `NotSupported` where an inner name hides an outer one: other parts may still mean the outer.
+/// `NotSupported` if an inner name shadows an outer one, because other parts may still refer to the outer one.
 pub(crate) fn joined(outer: Option<&With>, inner: Option<&With>) -> Result<Option<With>> {
     let (outer, inner) = match (outer.filter(|w| !w.cte_tables.is_empty()), inner) {
         (Some(outer), Some(inner)) => (outer, inner),
@@ -112,25 +112,25 @@ pub(crate) fn joined(outer: Option<&With>, inner: Option<&With>) -> Result<Optio
         let name = fold(&cte.alias.name);
         if names.contains(&name) {
             return Err(Error::unsupported(format!(
-                "WITH \"{name}\" inside of another WITH of that name is not supported"
+                "WITH query name \"{name}\" cannot shadow the same name in an outer WITH clause"
             ))
-            .hint("Give one of them another name."));
+            .hint("Rename one of the WITH queries."));
         }
         joined.cte_tables.push(cte.clone());
     }
     Ok(Some(joined))
 }
 
-/// Refuses parts that look at what other parts change.
+/// Rejects a statement in which one part uses a table that another part modifies.
 fn check_independent(catalog: &Catalog, query: &Query) -> Result<()> {
     let ctes: Vec<&Cte> = query.with.iter().flat_map(|w| &w.cte_tables).collect();
     for (at, cte) in ctes.iter().enumerate() {
         let Some(statement) = changing(&cte.query) else {
             if changes_rows(&cte.query) {
                 return Err(Error::unsupported(
-                    "statements that change rows in a WITH inside a WITH are not supported",
+                    "WITH clause containing a data-modifying statement must be at the top level",
                 )
-                .hint("PostgreSQL, too, takes them at the top of the statement only."));
+                .hint("Move the statement to the outermost WITH clause."));
             }
             continue;
         };
@@ -147,9 +147,9 @@ fn check_independent(catalog: &Catalog, query: &Query) -> Result<()> {
         if let Some(both) = changed.intersection(&seen).next() {
             let name = catalog.tables.get(both).map_or("", |t| t.name.as_str());
             return Err(Error::unsupported(format!(
-                "table \"{name}\" is changed in WITH and used in another part of the same statement"
+                "cannot modify table \"{name}\" in WITH and use it in another part of the same statement"
             ))
-            .hint("Run the parts as statements of their own, in one transaction."));
+            .hint("Run the parts as separate statements in one transaction."));
         }
     }
     Ok(())
@@ -174,7 +174,7 @@ fn target_name(statement: &Ast) -> Option<ObjectName> {
     }
 }
 
-/// A table and those that follow it: children by foreign keys, derived tables.
+/// Adds a table and the tables that its changes can cascade to: foreign key children and derived tables.
 fn add_changed(catalog: &Catalog, name: &ObjectName, changed: &mut BTreeSet<RelationId>) {
     let Some(table) = crate::session::names::relation(name).ok().and_then(|n| catalog.table(&n)) else { return };
     let mut todo = vec![table.id];
@@ -195,7 +195,7 @@ fn add_changed(catalog: &Catalog, name: &ObjectName, changed: &mut BTreeSet<Rela
     }
 }
 
-/// All tables that a query names, through views as well.
+/// Adds all relations that a query references, including through views.
 fn add_read(catalog: &Catalog, query: &Query, seen: &mut BTreeSet<RelationId>) {
     let mut todo = vec![];
     let mut add = |name: &ObjectName| {

@@ -1,7 +1,8 @@
-//! One transaction of a consumer: some events cease to wait, and what its statements make of them is committed with that.
+//! Runs a consumer's transactions. Each one dequeues events and commits the effects of the consumer's statements
+//! atomically with the dequeue.
 //!
-//! Invariant: the result equals running the statements once per event, in order, however events are grouped into
-//! transactions.
+//! Invariant: the result equals running the statements once per event, in order, regardless of how events are grouped
+//! into transactions.
 
 use super::batch_plan::BatchPlan;
 use crate::clock;
@@ -14,22 +15,22 @@ use atoll_ports::session::{Execution, Parsed, Session};
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 
-/// The most events in a transaction that runs the statements once per event. This bounds how long it holds its locks.
+/// Maximum events in a transaction that runs the statements once per event. Bounds how long it holds its locks.
 const MAX_UNBATCHED_EVENTS: usize = 100;
 
-/// The most events in a transaction whose plan may split them into many small batches.
+/// Maximum events in a transaction whose plan may split them into many small batches.
 const MAX_SPLIT_EVENTS: usize = 1000;
 
-/// What runs a consumer's statements.
+/// The context for running a consumer's statements.
 pub(super) struct Batch<'c> {
     pub(super) engine: &'c Arc<Shared>,
     pub(super) catalog: &'c Catalog,
     pub(super) consumer: &'c Consumer,
 }
 
-/// Where events wait. What is done to them counts if the session commits.
+/// A queue of pending events. Its changes take effect when the session commits.
 pub(super) trait Source<E>: Send + Sync {
-    /// Lets some wait no longer, and gives their rows.
+    /// Dequeues `events` and returns their rows.
     fn take(
         &self,
         batch: &Batch<'_>,
@@ -37,7 +38,7 @@ pub(super) trait Source<E>: Send + Sync {
         events: &[E],
     ) -> impl Future<Output = Result<Events>> + Send;
 
-    /// Sets one aside.
+    /// Dead-letters an event.
     fn reject(
         &self,
         batch: &Batch<'_>,
@@ -46,14 +47,15 @@ pub(super) trait Source<E>: Send + Sync {
         error: &Error,
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// One of these is committed. How many of the events had no rows, and were set aside when they were taken.
+    /// Called after a transaction has committed. Returns the number of events that had no row and were dead-lettered
+    /// while being dequeued.
     fn committed(&mut self, _events: &[E]) -> usize {
         0
     }
 }
 
 impl Batch<'_> {
-    /// Works on events in their order. One bad event must not keep the others from that: it is looked for by halves.
+    /// Processes events in order. A failing batch is bisected, so that one bad event does not block the others.
     pub(super) async fn work_on<E: Sync>(&self, source: &mut impl Source<E>, events: &[E]) -> Result<()> {
         if events.is_empty() {
             return Ok(());
@@ -80,9 +82,9 @@ impl Batch<'_> {
                     parts.extend([second, first]);
                     continue;
                 }
-                // The planner can refuse the batch form of a statement that it accepts as written.
+                // The planner may reject the batch form of a statement that it accepts as written.
                 (Err(error), [_, _, ..]) if plan.is_some() && is_planning_error(&error) => {
-                    tracing::debug!(consumer = self.consumer.definition.name, %error, "running once per event");
+                    tracing::debug!(consumer = self.consumer.definition.name, %error, "falling back to running statements once per event");
                     plan = None;
                     parts.push(part);
                     parts = parts.into_iter().flat_map(unbatched_parts).collect();
@@ -121,12 +123,12 @@ impl Batch<'_> {
                 consumer = definition.name,
                 rejected,
                 reasons = definition.rejected(),
-                "events were set aside"
+                "events were dead-lettered"
             );
         }
     }
 
-    /// Sets the metrics: so many events wait, the oldest since then.
+    /// Updates the backlog metrics. `since` is the time of the oldest pending event.
     pub(super) fn show_backlog(&self, waiting: u64, since: Option<i64>) {
         let lag = since.map_or(0.0, clock::seconds_since);
         self.engine.tallies.history.lags(lag);
@@ -136,20 +138,20 @@ impl Batch<'_> {
         });
     }
 
-    /// A session with the privileges of the consumer's owner.
+    /// Opens a session with the privileges of the consumer's owner.
     pub(super) fn session(&self) -> Result<Box<SqlSession>> {
         let owner = self.catalog.owner_of(self.consumer.waiting);
         self.engine.own_session(owner, self.consumer.id, &format!("consumer {}", self.consumer.definition.name))
     }
 }
 
-/// Whether a statement has failed because of the events that it was run for: with others, or later, it would not.
+/// Returns true if the error was caused by the events' data, rather than by a transient or general problem.
 fn is_about_events(error: &Error) -> bool {
-    // Cardinality, data, integrity, limits.
+    // Cardinality violation, data exception, integrity violation, program limit.
     ["21", "22", "23", "54"].iter().any(|class| error.kind().sqlstate().starts_with(class))
 }
 
-/// Splits events into transactions that run once per event, the last first.
+/// Splits events into transactions that run once per event, in reverse order.
 fn unbatched_parts<E>(events: &[E]) -> Vec<&[E]> {
     events.chunks(MAX_UNBATCHED_EVENTS).rev().collect()
 }
@@ -159,33 +161,33 @@ fn is_planning_error(error: &Error) -> bool {
     ["0A", "42", "XX"].iter().any(|class| error.kind().sqlstate().starts_with(class))
 }
 
-/// Whether it would succeed for fewer events.
+/// Returns true if the statement may succeed with fewer events.
 fn is_too_much(error: &Error) -> bool {
     error.kind() == ErrorKind::OutOfMemory
 }
 
-/// The SQLSTATE and the words with which an event is set aside.
+/// Returns the SQLSTATE and message to store with a dead-lettered event.
 pub(super) fn reason(error: &Error) -> [Value; 2] {
     let detail = error.detail_text().map(|detail| format!(" ({detail})")).unwrap_or_default();
-    // It may repeat a part of a record, and no text has a zero byte.
+    // The message may quote part of a record, and text values cannot contain NUL.
     [error.kind().sqlstate().to_owned(), format!("{}{detail}", error.message()).replace('\0', " ")].map(Value::Text)
 }
 
-/// What a statement has given.
+/// The result of a statement.
 #[derive(Default)]
 pub(super) struct Outcome {
     pub(super) rows: Vec<Row>,
-    /// Rows that it has changed.
+    /// The number of affected rows.
     pub(super) count: u64,
 }
 
-/// Commits what a session has done, or rolls it back if something failed.
+/// Commits the session's transaction, or rolls it back if `done` is an error.
 pub(super) async fn ended<T>(mut session: Box<SqlSession>, done: Result<T>) -> Result<T> {
     let ended = session.sync(done.is_err()).await;
     done.and_then(|value| ended.map(|()| value))
 }
 
-/// Runs a statement to its end.
+/// Runs a statement to completion.
 pub(super) async fn run(
     session: &mut dyn Session,
     statement: Parsed,
@@ -206,12 +208,12 @@ pub(super) async fn run(
             }
             Ok(outcome)
         }
-        _ => Err(Error::internal("a consumer has run what gives no rows and changes none")),
+        _ => Err(Error::internal("consumer statement is neither a query nor a data-modifying statement")),
     }
 }
 
-/// A statement of Atoll's own.
+/// Parses an internally generated statement.
 pub(super) fn parsed(sql: &str) -> Result<Parsed> {
-    let item = parse::parse(sql)?.pop().ok_or_else(|| Error::internal("an empty statement"))?;
+    let item = parse::parse(sql)?.pop().ok_or_else(|| Error::internal("internal statement is empty"))?;
     Ok(Parsed { sql: sql.into(), tree: Arc::new(item.statement) })
 }

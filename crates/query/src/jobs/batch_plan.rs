@@ -39,7 +39,7 @@ const RANDOM: [&str; 2] = ["gen_random_uuid", "random"];
 /// Volatile functions that a column default may also call, because defaults are evaluated in event order.
 const CLOCKS: [&str; 2] = ["clock_timestamp", "uuidv7"];
 
-/// How a consumer's statements run for many events at once.
+/// A plan for running a consumer's statements once for many events.
 #[derive(Debug, PartialEq)]
 pub(crate) struct BatchPlan {
     /// The batch form of each of the consumer's statements.
@@ -57,7 +57,7 @@ struct Reference {
 }
 
 impl BatchPlan {
-    /// Returns `None` if the consumer must run once per event.
+    /// Builds the batch plan. Returns `None` if the consumer must run once per event.
     pub(crate) fn of(catalog: &Catalog, functions: &ScalarFunctions, consumer: &Consumer) -> Option<BatchPlan> {
         let analyzer = Analyzer { catalog, functions, topic: catalog.tables.get(&consumer.topic)? };
         let inserts: Vec<BatchInsert<'_>> =
@@ -102,7 +102,7 @@ impl BatchPlan {
         batches
     }
 
-    /// At least 1, unless `events` is empty.
+    /// Returns the length of the first batch, which is at least 1 unless `events` is empty.
     fn first_batch_len(&self, events: &[Row]) -> usize {
         let mut referenced: Vec<HashSet<String>> = vec![HashSet::new(); self.references.len()];
         for (at, event) in events.iter().enumerate() {
@@ -137,15 +137,15 @@ fn key_text(value: &Value) -> Option<String> {
 struct BatchInsert<'c> {
     ast: Ast,
     target: &'c Table,
-    /// The tables that it reads besides the topic.
+    /// The tables that the statement reads in addition to the topic.
     joined: Vec<RelationId>,
     /// Target columns that receive an event column unchanged, with that column's position in the event.
     copied: HashMap<ColumnId, usize>,
-    /// True if it needs events with strictly ascending ids.
+    /// True if the statement requires strictly ascending event IDs.
     is_sorted: bool,
 }
 
-/// Checks single statements. Each method that returns an `Option` returns `None` for what cannot be batched.
+/// Analyzes individual statements. Methods that return an `Option` return `None` if batching is not possible.
 struct Analyzer<'c> {
     catalog: &'c Catalog,
     functions: &'c ScalarFunctions,
@@ -200,13 +200,13 @@ impl<'c> Analyzer<'c> {
         Some(BatchInsert { ast: Ast::Insert(insert), target, joined, copied, is_sorted })
     }
 
-    /// Views and system tables are excluded: they can show the consumer's own writes.
+    /// Resolves a user table. Views and system tables are excluded, because they can expose the consumer's own writes.
     fn table(&self, name: &ObjectName) -> Option<&'c Table> {
         let name = names::relation(name).ok().filter(|name| !name.starts_with(SYSTEM_SCHEMA))?;
         self.catalog.table(&name).map(|table| &**table)
     }
 
-    /// A table in FROM, and the name by which the statement refers to it.
+    /// Resolves a table in FROM, and returns it with the name by which the statement refers to it.
     fn relation(&self, factor: &TableFactor) -> Option<(&'c Table, Ident)> {
         let TableFactor::Table { name, alias, args: None, .. } = factor else { return None };
         let called = match alias {
@@ -216,7 +216,7 @@ impl<'c> Analyzer<'c> {
         Some((self.table(name)?, called.clone()))
     }
 
-    /// The table of a join in which every result row belongs to one event.
+    /// Returns the joined table, if every row of the join belongs to exactly one event.
     fn joined(&self, join: &Join) -> Option<RelationId> {
         let (table, _) = self.relation(&join.relation)?;
         let follows_events = matches!(
@@ -234,7 +234,8 @@ impl<'c> Analyzer<'c> {
             || (name != "generate_series" && self.functions.get(name).is_some_and(|f| !is_volatile(f)))
     }
 
-    /// An identity column has a sequence of its own, but `nextval` in a default can share one with other columns.
+    /// True if the column's default is safe to batch. An identity column has its own sequence, but `nextval` in a
+    /// default can share one with other columns.
     fn allows_default(&self, column: &Column) -> bool {
         let Some(default) = column.default.as_deref().filter(|_| column.generated.is_none()) else { return true };
         parse::parse_expression(default)
@@ -274,7 +275,7 @@ impl<'c> Analyzer<'c> {
     }
 }
 
-/// The statement's source, if it is a single SELECT without subqueries, window functions or a limit.
+/// Returns the statement's source, if it is a single SELECT without subqueries, window functions or a limit.
 fn plain_select(insert: &Insert) -> Option<&Select> {
     let query: &Query = insert.source.as_deref()?;
     let SetExpr::Select(select) = query.body.as_ref() else { return None };
@@ -295,7 +296,8 @@ fn plain_select(insert: &Insert) -> Option<&Select> {
     (is_plain && !has_subquery && !has_window).then_some(&**select)
 }
 
-/// A batch lets DO UPDATE change a row repeatedly, which is correct only if each change comes from another event.
+/// True if the ON CONFLICT clause is safe to batch. A batch lets DO UPDATE change a row repeatedly, which is correct
+/// only if each change comes from a different event.
 fn allows_conflict_clause(insert: &Insert, target: &Table, one_row_per_event: bool) -> bool {
     match &insert.on {
         None | Some(OnInsert::OnConflict(OnConflict { action: OnConflictAction::DoNothing, .. })) => true,
@@ -306,7 +308,8 @@ fn allows_conflict_clause(insert: &Insert, target: &Table, one_row_per_event: bo
     }
 }
 
-/// Changing a key can affect other tables, and DEFAULT would take a sequence value out of order.
+/// True if a DO UPDATE assignment is safe to batch. Changing a key can affect other tables, and DEFAULT would take a
+/// sequence value out of order.
 fn allows_assignment(assignment: &Assignment, target: &Table) -> bool {
     let AssignmentTarget::ColumnName(name) = &assignment.target else { return false };
     let Some(column) = column_named(target, name) else { return false };

@@ -1,9 +1,9 @@
-//! Keeps servers that run on copies of one data directory from sweeping each other's blobs.
+//! Prevents servers that run on copies of one data directory from deleting each other's blobs.
 //!
-//! Before each sweep, a server leaves an empty object `server-<directory>-<time>` in the object store.
+//! Before each sweep, a server writes an empty marker object `server-<directory>-<time>` to the object store.
 //!
-//! Invariant: a server sweeps only if no other server has left such an object recently, and only after every running
-//! server has had time to leave one.
+//! Invariant: a server sweeps only if no other server has written a marker recently, and only after every running
+//! server has had time to write one.
 
 use atoll_model::Result;
 use atoll_ports::cluster::DataDirectory;
@@ -57,7 +57,7 @@ mod tests {
     use parking_lot::Mutex;
     use std::ops::Range;
 
-    /// Keeps the names of objects, and dates each by the time in its name.
+    /// An object store that records only names, and takes each object's time from its name.
     #[derive(Default)]
     struct Names(Mutex<Vec<ObjectEntry>>);
 

@@ -1,7 +1,9 @@
-//! Blobs that nobody refers to any more, and what uploads have left that were given up.
+//! Garbage collection of unreferenced blobs and of objects left by abandoned uploads.
 //!
-//! Invariants: a row goes before its object, so what has a row has its bytes. It goes only if nothing refers to it while it is locked, so nothing cascades from it. What was brought, or was found
-//! without a reference, less than a day ago stays: somebody may be about to refer to it. Rows stay for good as long as no table refers to blobs at all, as ids may then be kept in other ways.
+//! Invariants: a row is deleted before its object, so every row has its bytes. A row is deleted only if it is
+//! unreferenced while locked, so the delete never cascades. A blob that was uploaded or found unreferenced less than a
+//! day ago is retained, because a reference may be about to be added. If no table references blobs at all, no rows are
+//! deleted, because the IDs may be stored elsewhere.
 
 use super::batch::{ended, parsed, run};
 use crate::clock;
@@ -17,17 +19,18 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked for them.
+/// Interval between sweeps.
 pub(super) const PERIOD: Duration = Duration::from_secs(3600);
 
-/// Rows stay for so long without a reference, and objects without a row: some stores date those from the beginning of their upload. In microseconds.
+/// Grace period for unreferenced rows, in microseconds. Objects without a row get a longer one, because some stores
+/// date an object from the start of its upload.
 const ROWS_STAY: i64 = 86_400_000_000;
 const OBJECTS_STAY: i64 = 7 * ROWS_STAY;
 
-/// Rows of one transaction, and objects that are looked for at once.
+/// Rows per transaction, and objects per lookup.
 const MOST: usize = 1000;
 
-/// Removes them.
+/// Deletes unreferenced blobs and orphaned objects.
 pub(super) async fn sweep(engine: Arc<Shared>) {
     let swept = async {
         if !may_sweep(&engine).await? {
@@ -40,11 +43,11 @@ pub(super) async fn sweep(engine: Arc<Shared>) {
         remove_objects(&engine).await
     };
     if let Err(error) = swept.await {
-        tracing::warn!(%error, "blobs that nobody refers to stay for now");
+        tracing::warn!(%error, "could not remove unreferenced blobs");
     }
 }
 
-/// False if a server on a copy of the data directory may be using the same object store.
+/// Returns false if a server on a copy of the data directory may be using the same object store.
 async fn may_sweep(engine: &Arc<Shared>) -> Result<bool> {
     let catalog = engine.cluster.catalog();
     let site = catalog.object_store().filter(|_| catalog.table(BLOBS).is_some());
@@ -57,7 +60,7 @@ fn session(engine: &Arc<Shared>, blobs: RelationId) -> Result<Box<SqlSession>> {
     engine.own_session(BOOTSTRAP_ROLE, blobs, "blobs")
 }
 
-/// The condition that nothing refers to a row; `None`: no table refers to blobs.
+/// Returns an SQL condition that is true for unreferenced blobs, or `None` if no table references blobs.
 fn unused(catalog: &Catalog, blobs: RelationId) -> Option<String> {
     let mut conditions = vec![];
     for table in catalog.tables.values() {
@@ -70,7 +73,7 @@ fn unused(catalog: &Catalog, blobs: RelationId) -> Option<String> {
     (!conditions.is_empty()).then(|| conditions.join(" AND "))
 }
 
-/// Looks at the next rows, in the order of their ids: the last of them.
+/// Sweeps the next page of rows in ID order. Returns the last ID, or `None` at the end.
 async fn sweep_rows(engine: &Arc<Shared>, behind: &str) -> Result<Option<String>> {
     let Some(blobs) = engine.cluster.catalog().table(BLOBS).map(|table| table.id) else { return Ok(None) };
     let table = quoted(BLOBS);
@@ -111,14 +114,14 @@ async fn sweep_rows(engine: &Arc<Shared>, behind: &str) -> Result<Option<String>
     for blob in ended(removing, done).await?.into_iter().map(named) {
         let removed = async { engine.objects(Objects::Of(&blob))?.remove(&blob.object).await };
         if let Err(error) = removed.await {
-            // It is found among the objects without a row.
-            tracing::warn!(object = blob.object, %error, "an object that nobody needs stays for now");
+            // A later sweep finds it as an orphaned object.
+            tracing::warn!(object = blob.object, %error, "could not remove unreferenced object");
         }
     }
     Ok(Some(last))
 }
 
-/// Removes those of some rows that were without a reference for long, and still are.
+/// Deletes the rows in a page whose grace period has expired and that are still unreferenced.
 async fn remove_rows(
     engine: &Arc<Shared>,
     session: &mut SqlSession,
@@ -128,10 +131,10 @@ async fn remove_rows(
 ) -> Result<Vec<Row>> {
     let table = quoted(BLOBS);
     let is_old = format!("{within} AND unused_since < $3");
-    // Whoever is about to refer to one has a lock on it, and gets none any more from here on.
+    // Skip rows that a transaction has locked in order to reference them. Locking the rest blocks new references.
     let lock = format!("SELECT id FROM {table} WHERE {is_old} FOR UPDATE SKIP LOCKED");
     let locked = run(session, parsed(&lock)?, old).await?.rows;
-    // After the locks, so that it has all tables whose rows can refer to these.
+    // Read the catalog after locking, so that it includes every table that can reference these rows.
     let Some(unused) = unused(&engine.cluster.catalog(), blobs).filter(|_| !locked.is_empty()) else {
         return Ok(vec![]);
     };
@@ -143,7 +146,7 @@ async fn remove_rows(
     Ok(run(session, parsed(&delete)?, &[old, &[ids]].concat()).await?.rows)
 }
 
-/// Rows whose bytes are gone, for VERIFY.
+/// Reports blobs whose bytes are missing or unreadable, for VERIFY.
 pub(crate) fn missing(engine: Arc<Shared>) -> BoxStream<'static, Result<Finding>> {
     let pages = stream::try_unfold((engine, String::new()), |(engine, behind)| async move {
         let page = missing_behind(&engine, behind).await?;
@@ -152,7 +155,7 @@ pub(crate) fn missing(engine: Arc<Shared>) -> BoxStream<'static, Result<Finding>
     pages.try_flatten().boxed()
 }
 
-/// Those of the next rows, and the id of the last row that was looked at.
+/// Verifies the next page of rows. Returns the findings and the last ID that was checked.
 async fn missing_behind(engine: &Arc<Shared>, behind: String) -> Result<Option<(Vec<Finding>, String)>> {
     let Some(blobs) = engine.cluster.catalog().table(BLOBS).map(|table| table.id) else { return Ok(None) };
     let statement =
@@ -166,7 +169,7 @@ async fn missing_behind(engine: &Arc<Shared>, behind: String) -> Result<Option<(
         let (kind, detail) = match last_byte(engine, &blob).await {
             Ok(()) => continue,
             Err(error) if error.kind() == ErrorKind::NoRow => {
-                (FindingKind::Missing, format!("its bytes, which were object {}", blob.object))
+                (FindingKind::Missing, format!("object {} does not exist", blob.object))
             }
             Err(error) if error.kind() == ErrorKind::Io => (FindingKind::Unreadable, error.to_string()),
             Err(error) => return Err(error),
@@ -178,13 +181,13 @@ async fn missing_behind(engine: &Arc<Shared>, behind: String) -> Result<Option<(
     Ok(Some((found, last)))
 }
 
-/// Reads the last byte of a blob: all others are before it.
+/// Reads the last byte of a blob, which shows that the object is complete.
 async fn last_byte(engine: &Arc<Shared>, blob: &Blob) -> Result<()> {
     let store = engine.objects(Objects::Of(blob))?;
     store.read(&blob.object, blob.bytes.saturating_sub(1)..blob.bytes).await?.try_for_each(|_| async { Ok(()) }).await
 }
 
-/// A blob by a row of its id, object, site and number of bytes, or by the first of them.
+/// Builds a [`Blob`] from a row of ID, object, site and size. Trailing columns may be omitted.
 fn named(row: Row) -> Blob {
     let mut values = row.into_iter();
     let mut text = || match values.next() {
@@ -196,7 +199,7 @@ fn named(row: Row) -> Blob {
     Blob { id, bytes, media_type: String::new(), object, site }
 }
 
-/// Removes objects that have no row: those of the store, and files, which are from before there was one.
+/// Deletes objects that have no row, both in the object store and in the local files from before it was configured.
 async fn remove_objects(engine: &Arc<Shared>) -> Result<()> {
     let catalog = engine.cluster.catalog();
     let Some(blobs) = catalog.table(BLOBS).map(|table| table.id) else { return Ok(()) };
@@ -210,7 +213,7 @@ async fn remove_objects(engine: &Arc<Shared>) -> Result<()> {
 
 async fn remove_objects_at(engine: &Arc<Shared>, blobs: RelationId, store: &dyn ObjectStore) -> Result<()> {
     let until = clock::now() - OBJECTS_STAY;
-    // Whatever else is there is not Atoll's.
+    // Objects with other names were not written by Atoll.
     let is_leftover = move |name: &str, written: i64| written < until && is_own(name);
     let old = store.list().try_filter(|entry| std::future::ready(is_leftover(&entry.name, entry.written)));
     let mut old = old.try_chunks(MOST);
@@ -230,7 +233,7 @@ async fn remove_objects_at(engine: &Arc<Shared>, blobs: RelationId, store: &dyn 
     Ok(())
 }
 
-/// Whether an object's name is of the form that entrances give them, written to its end or not.
+/// Returns true if `name` has the form of a complete or partial blob upload.
 fn is_own(name: &str) -> bool {
     let name = name.strip_suffix(".part").unwrap_or(name);
     name.len() == 32 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))

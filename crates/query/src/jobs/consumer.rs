@@ -1,6 +1,8 @@
-//! A consumer at work: events that wait are taken in their order, and what it makes of them is committed together with their not waiting any more.
+//! The consumer loop. Pending events are processed in order, and their effects are committed atomically with their
+//! removal from the queue.
 //!
-//! Invariant: nothing but the tables in the database says which events have been worked on, so whoever works, and wherever a node dies, each event counts once.
+//! Invariant: only the database tables record which events have been processed. Each event therefore takes effect
+//! exactly once, regardless of which node processes it or when a node fails.
 
 use super::batch::{Batch, Source, ended, parsed, reason, run};
 use super::subscription::Subscription;
@@ -12,41 +14,42 @@ use std::sync::Weak;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// Events that one transaction takes at most.
+/// Maximum events per transaction.
 const MOST: usize = 1000;
 
-/// About as many bytes of them.
+/// Approximate maximum bytes of events per transaction.
 const MOST_BYTES: u64 = 8 << 20;
 
-/// How often it is looked for events that nobody of this node has brought.
+/// Polling interval for events that were committed through other nodes.
 const PERIOD: Duration = Duration::from_millis(250);
 
-/// An event may be committed so many microseconds after younger ones and is still found at once.
+/// An event that commits up to this many microseconds after newer ones is still found by the next scan.
 const LATE: i64 = 20_000;
 
-/// How often it is looked for those that came even later; more rarely, if that takes long.
+/// Minimum interval between scans from the start of the queue, which find events that committed even later.
 const LOOK_BACK: Duration = Duration::from_millis(100);
 
-/// Events that lie farther apart, in microseconds, are not worked on together: between a late one and the others lies what has been worked on.
+/// Events further apart than this, in microseconds, go into separate batches. The range between a late event and the
+/// others holds events that were already processed.
 const APART: i64 = 1_000_000;
 
-/// What part of the time that may take: one in so many.
+/// Scans from the start may take at most one part in this many of the time.
 const SHARE: u32 = 20;
 
-/// How long a consumer rests that cannot work, at first and at most.
+/// Initial retry delay of a failing consumer. It doubles up to the maximum below.
 const FIRST_REST: Duration = Duration::from_millis(100);
 const LONGEST_REST: Duration = Duration::from_secs(5);
 
-/// Where a consumer is in its topic. That is a matter of speed alone: rows that were deleted lie before those that wait.
+/// A consumer's scan position. Only an optimization, to skip the deleted rows that precede the pending ones.
 struct Place {
-    /// The last event that it has taken.
+    /// The ID of the last event processed.
     last: Option<String>,
     looked_back: Instant,
     looking_back_takes: Duration,
 }
 
 impl Place {
-    /// Behind which event it looks next, and whether that is before all of them.
+    /// Returns the event ID after which to scan, and whether this is a scan from the start.
     fn next(&self) -> (Option<String>, bool) {
         let is_time = self.looked_back.elapsed() > LOOK_BACK.max(self.looking_back_takes * SHARE);
         match self.last.as_deref().and_then(uuids::time_of) {
@@ -62,14 +65,14 @@ impl Place {
     }
 }
 
-/// Works for one consumer, until it is dropped or another node leads.
+/// Runs one consumer until it is dropped or this node stops being the coordinator.
 pub(super) async fn work(engine: Weak<Shared>, id: RelationId) {
     let mut place = Place { last: None, looked_back: Instant::now(), looking_back_takes: Duration::ZERO };
     let (mut rest, mut subscription) = (FIRST_REST, None);
     loop {
         let Some(engine) = engine.upgrade() else { return };
         let arrived = engine.jobs.arrived.clone();
-        // Whatever comes from here on wakes it.
+        // Register before scanning, so that no notification is missed.
         let woken = arrived.notified();
         let catalog = engine.cluster.catalog();
         let Some(consumer) = catalog.consumers.get(&id).filter(|_| engine.cluster.leads()) else { return };
@@ -92,16 +95,16 @@ pub(super) async fn work(engine: Weak<Shared>, id: RelationId) {
                     rest = FIRST_REST;
                 }
                 drop((catalog, engine));
-                // A subscription waits at its broker.
+                // A subscription already waits in its fetch from the broker.
                 if is_idle && subscription.is_none() {
                     let _ = timeout(PERIOD, woken).await;
                 }
             }
-            // The server stops.
+            // The server is shutting down.
             Err(error) if error.kind() == ErrorKind::AdminShutdown => return,
             Err(error) => {
                 if engine.jobs.fails(of, &error) {
-                    tracing::warn!(consumer = consumer.definition.name, %error, "a consumer cannot work; it goes on trying");
+                    tracing::warn!(consumer = consumer.definition.name, %error, "consumer failed, retrying");
                 }
                 drop((catalog, engine));
                 tokio::time::sleep(rest).await;
@@ -111,7 +114,7 @@ pub(super) async fn work(engine: Weak<Shared>, id: RelationId) {
     }
 }
 
-/// Works on the next events of a topic's table; whether there were none.
+/// Processes the next events of a topic stored in a table. Returns true if there were none.
 async fn once(batch: &Batch<'_>, place: &mut Place) -> Result<bool> {
     let Batch { engine, catalog, consumer } = *batch;
     let (behind, is_first) = place.next();
@@ -144,7 +147,7 @@ fn lie_close(event: &Event, next: &Event) -> bool {
     uuids::time_of(&event.id).zip(uuids::time_of(&next.id)).is_some_and(|(time, next)| next - time < APART)
 }
 
-/// The consumer's table of events that wait.
+/// The consumer's table of pending events.
 struct Waiting;
 
 impl Source<Event> for Waiting {
@@ -161,7 +164,7 @@ impl Source<Event> for Waiting {
              SET rejected_at = excluded.rejected_at, sqlstate = excluded.sqlstate, reason = excluded.reason"
         );
         let event = (SqlType::Uuid, Value::Text(event.id.clone()));
-        // Another may have worked on it meanwhile.
+        // Another worker may have processed the event concurrently.
         if run(session, parsed(&gone)?, std::slice::from_ref(&event)).await?.count == 1 {
             let [sqlstate, message] = reason(error).map(|text| (SqlType::Text, text));
             run(session, parsed(&kept)?, &[event, sqlstate, message]).await?;
@@ -170,7 +173,7 @@ impl Source<Event> for Waiting {
     }
 }
 
-/// How many events are taken at once.
+/// Returns the number of events to fetch per batch, based on their average size.
 fn most(engine: &Shared, catalog: &Catalog, consumer: &Consumer) -> usize {
     let Some(topic) = catalog.tables.get(&consumer.topic) else { return MOST };
     let bytes: u64 = topic.fragments.iter().map(|f| engine.cluster.sites().statistics(topic, f.id).bytes).sum();
@@ -178,7 +181,7 @@ fn most(engine: &Shared, catalog: &Catalog, consumer: &Consumer) -> usize {
     usize::try_from(MOST_BYTES / each).unwrap_or(MOST).clamp(1, MOST)
 }
 
-/// About how many rows a table has.
+/// Returns the estimated row count of a table.
 fn rows(engine: &Shared, table: &Table) -> u64 {
     table.fragments.iter().map(|fragment| engine.cluster.sites().statistics(table, fragment.id).rows).sum()
 }

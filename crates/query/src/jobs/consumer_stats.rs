@@ -18,12 +18,12 @@ impl ConsumerStats {
         change(self.0.lock().entry(consumer.id).or_insert_with(new));
     }
 
-    /// Forgets the consumers that are not in the catalog.
+    /// Removes the metrics of consumers that are no longer in the catalog.
     pub(super) fn retain(&self, catalog: &Catalog) {
         self.0.lock().retain(|id, _| catalog.consumers.contains_key(id));
     }
 
-    /// The metrics of the consumers in the catalog.
+    /// Returns the metrics of the consumers in the catalog.
     pub(crate) fn snapshot(&self, catalog: &Catalog) -> Vec<ConsumerMetrics> {
         let all = self.0.lock();
         catalog.consumers.keys().filter_map(|id| all.get(id).cloned()).collect()

@@ -1,7 +1,7 @@
-//! What the engine does by itself: consumers work on events, materialized views are refreshed, and what nobody needs any more goes.
+//! Background jobs: running consumers, refreshing materialized views, and deleting expired data.
 //!
-//! Invariant: each job is a transaction as a client would run it, with the privileges of whoever it belongs to, so it is done wholly or not at all. The node that leads works, as two would only get
-//! into each other's way.
+//! Invariant: each job is an ordinary transaction with its owner's privileges, so it is atomic. Only the coordinator
+//! runs jobs, because concurrent runs would conflict.
 
 mod batch;
 pub(crate) mod batch_plan;
@@ -24,33 +24,33 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// What stand among those that are at work for what concerns no single relation.
+/// Placeholder ID in the set of running jobs, for a job that does not belong to one relation.
 const CLEANING: RelationId = RelationId(0);
 const BLOBS: RelationId = RelationId(1);
 
-/// How often it is looked for new ones.
+/// Interval between checks for jobs to start.
 const PERIOD: Duration = Duration::from_millis(250);
 
-/// What sessions and jobs tell each other.
+/// State shared between sessions and background jobs.
 #[derive(Default)]
 pub(crate) struct Jobs {
-    /// Events have come.
+    /// Notified when new events are committed.
     arrived: Arc<Notify>,
-    /// Why a consumer, known by the table of its events that wait, or a materialized view does not get on.
+    /// The last error of each failing job. A consumer is keyed by its table of pending events.
     troubles: Mutex<BTreeMap<RelationId, String>>,
-    /// What materialized views have read when they were last refreshed.
+    /// The inputs of each materialized view at its last refresh.
     read: Mutex<BTreeMap<RelationId, refresh::Read>>,
     /// The metrics of consumers.
     pub(crate) consumers: ConsumerStats,
 }
 
 impl Jobs {
-    /// Events have been committed.
+    /// Wakes the consumers after events have been committed.
     pub(crate) fn wake(&self) {
         self.arrived.notify_waiters();
     }
 
-    /// Why a job does not get on, if this node knows.
+    /// Returns the last error of a failing job, if this node has recorded one.
     pub(crate) fn trouble(&self, of: RelationId) -> Option<String> {
         self.troubles.lock().get(&of).cloned()
     }
@@ -59,7 +59,7 @@ impl Jobs {
         self.troubles.lock().remove(&of);
     }
 
-    /// Notes an error, and says whether it is worth a warning: it is a new one, and no conflict that passes.
+    /// Records a job's error. Returns true if it should be logged: it is new, and it is not a transient conflict.
     fn fails(&self, of: RelationId, error: &Error) -> bool {
         let text = error.to_string();
         let is_new = self.troubles.lock().insert(of, text.clone()).is_none_or(|last| last != text);
@@ -67,7 +67,7 @@ impl Jobs {
     }
 }
 
-/// Starts a job unless it is at work.
+/// Spawns a job unless it is already running. Returns true if it was spawned.
 fn start(
     working: &Arc<Mutex<BTreeSet<RelationId>>>,
     id: RelationId,
@@ -84,7 +84,7 @@ fn start(
     begins
 }
 
-/// Logs the endpoints that have become disabled since the `previous` catalog, and replaces that with the current one.
+/// Logs the endpoints that have become disabled since the `previous` catalog, then sets `previous` to `current`.
 fn log_disabled_endpoints(previous: &mut Arc<Catalog>, current: &Arc<Catalog>) {
     if !Arc::ptr_eq(previous, current) {
         for warning in current.newly_disabled_endpoints(previous) {
@@ -94,11 +94,14 @@ fn log_disabled_endpoints(previous: &mut Arc<Catalog>, current: &Arc<Catalog>) {
     }
 }
 
-/// Works until the engine is gone.
+/// Schedules background jobs until the engine is dropped.
 pub(crate) async fn run(engine: Weak<Shared>) {
-    describe_counter!("atoll_cache_hits_total", "Queries that were given an answer that was kept");
-    describe_counter!("atoll_cache_misses_total", "Queries whose answer could have been kept, and was not there");
-    describe_counter!("atoll_refresh_fragments_total", "Fragments that a refresh has read, or whose part was kept");
+    describe_counter!("atoll_cache_hits_total", "Queries served from the result cache");
+    describe_counter!("atoll_cache_misses_total", "Cacheable queries that were not found in the result cache");
+    describe_counter!(
+        "atoll_refresh_fragments_total",
+        "Fragments that a refresh has read, or whose partial result it has reused"
+    );
     let mut previous_catalog = Arc::new(Catalog::initial());
     let working: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
     let (mut cleaned, mut swept, mut known) = (Instant::now(), None::<Instant>, None);

@@ -1,6 +1,8 @@
-//! Where a consumer is in the partitions of a topic at a broker: the rows of its table of waiting events.
+//! A consumer's offsets in the partitions of a broker topic. They are stored as the rows of its table of pending
+//! events.
 //!
-//! Invariant: offsets are compared and set in the transaction that has the records' effects, so of two who work on the same records one fails.
+//! Invariant: offsets are compared and set in the same transaction as the records' effects. If two workers process the
+//! same records, one of them fails.
 
 use crate::session::{events_table, scan_rows};
 use atoll_model::{Consumer, Error, ErrorKind, Result, Row, Value};
@@ -12,14 +14,14 @@ use std::sync::Arc;
 /// The stored end of a partition whose offsets belong to a topic that has since been recreated or truncated.
 pub(super) const INVALIDATED: i64 = -1;
 
-/// Where a consumer is in one partition.
+/// A consumer's position in one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Position {
-    /// The first offset that waits.
+    /// The offset of the first pending record.
     pub(super) next: i64,
-    /// The partition's end, when it was last asked for, or [`INVALIDATED`].
+    /// The partition's end offset at the last check, or [`INVALIDATED`].
     pub(super) end: i64,
-    /// About when the record at `next` has come: microseconds since 1970.
+    /// Approximate arrival time of the record at `next`, in microseconds since the Unix epoch.
     pub(super) since: i64,
 }
 
@@ -29,10 +31,10 @@ impl Position {
     }
 }
 
-/// By partition.
+/// Positions by partition number.
 pub(crate) type Positions = BTreeMap<i32, Position>;
 
-/// How many events wait, and since when the oldest does.
+/// Returns the number of pending events and the time of the oldest.
 pub(crate) fn backlog(positions: &Positions) -> (u64, Option<i64>) {
     let behind = positions.values().filter(|position| position.next < position.end);
     (
@@ -41,22 +43,22 @@ pub(crate) fn backlog(positions: &Positions) -> (u64, Option<i64>) {
     )
 }
 
-/// Those that are stored.
+/// Reads the stored positions.
 pub(crate) async fn read(txn: &Arc<dyn Transaction>, consumer: &Consumer) -> Result<Positions> {
     let rows = scan_rows(txn, &events_table(txn, consumer.waiting)?, 0, KeyRange::ALL, None).await?;
     let position = |row: &Row| match row[..] {
         [Value::Int4(partition), Value::Int8(next), Value::Int8(end), Value::TimestampTz(since)] => {
             Ok((partition, Position { next, end, since }))
         }
-        _ => Err(Error::internal("a consumer's offsets are not what they should be")),
+        _ => Err(Error::internal("invalid row in consumer offsets table")),
     };
     rows.iter().map(position).collect()
 }
 
-/// Stores new ones in the place of those that were read.
+/// Replaces the stored positions `old` with `new`.
 ///
 /// # Errors
-/// `SerializationFailure`: somebody else has changed them.
+/// `SerializationFailure` if they were changed concurrently.
 pub(super) async fn replace(
     txn: &Arc<dyn Transaction>,
     consumer: &Consumer,
@@ -84,5 +86,5 @@ pub(super) async fn replace(
 }
 
 pub(crate) fn taken_by_another() -> Error {
-    Error::new(ErrorKind::SerializationFailure, "somebody else works on the same events")
+    Error::new(ErrorKind::SerializationFailure, "events are being processed concurrently by another worker")
 }

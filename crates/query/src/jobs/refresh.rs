@@ -1,6 +1,6 @@
-//! Materialized views that are refreshed by themselves.
+//! Automatic refresh of materialized views.
 //!
-//! Invariant: one is left alone only if it is certain that its query would read the same rows as the last time.
+//! Invariant: a refresh is skipped only if the view's query would certainly read the same rows as last time.
 
 use super::batch::{ended, parsed, run};
 use crate::clock;
@@ -11,19 +11,20 @@ use atoll_model::{Catalog, ErrorKind, FragmentId, RelationId, Result, SiteEngine
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// After an error.
+/// Delay before retrying a failed refresh.
 const REST: Duration = Duration::from_secs(5);
 
-/// What a view's query reads.
+/// A fingerprint of the inputs of a view's query.
 #[derive(PartialEq, Eq)]
 pub(super) struct Read {
-    /// The versions of all fragments.
+    /// The modification counters of all fragments that the query reads.
     versions: Vec<(FragmentId, u64)>,
-    /// Its query, and those of views.
+    /// The text of the query and of the views that it uses.
     queries: Vec<String>,
 }
 
-/// The views whose time has come. One that was made without rows may have yet to get its fragments: it begins when it is first asked for.
+/// Returns the views that are due for a refresh. A view created WITH NO DATA may not have its fragments yet, so its
+/// schedule starts with its first manual refresh.
 pub(super) fn due(catalog: &Catalog) -> impl Iterator<Item = RelationId> {
     let now = clock::now();
     let is_due = move |every: u64, as_of: Option<i64>| {
@@ -34,12 +35,12 @@ pub(super) fn due(catalog: &Catalog) -> impl Iterator<Item = RelationId> {
     views.filter(move |(_, view)| view.refresh.is_some_and(|every| is_due(every, view.as_of))).map(|(id, _)| *id)
 }
 
-/// Refreshes one, unless that would change nothing.
+/// Refreshes a view, unless its inputs are unchanged.
 pub(super) async fn refresh(engine: Weak<Shared>, id: RelationId) {
     let Some(engine) = engine.upgrade() else { return };
     let catalog = engine.cluster.catalog();
     let Some(table) = catalog.tables.get(&id) else { return };
-    // Before the query is run: what comes meanwhile is read the next time, if not now.
+    // Take the fingerprint before running the query, so that concurrent changes trigger the next refresh.
     let read = read(&engine, &catalog, id);
     if read.is_some() && engine.jobs.read.lock().get(&id) == read.as_ref() {
         return;
@@ -57,7 +58,7 @@ pub(super) async fn refresh(engine: Weak<Shared>, id: RelationId) {
         Err(error) if error.kind() == ErrorKind::AdminShutdown => {}
         Err(error) => {
             if engine.jobs.fails(id, &error) {
-                tracing::warn!(view = table.name, %error, "a materialized view could not be refreshed; it is tried again");
+                tracing::warn!(view = table.name, %error, "could not refresh materialized view, retrying");
             }
             drop((catalog, engine));
             tokio::time::sleep(REST).await;
@@ -72,7 +73,7 @@ async fn statement(engine: &Arc<Shared>, catalog: &Catalog, id: RelationId, name
     ended(session, done.map(drop)).await
 }
 
-/// What a view's query reads now; `None`: that cannot be told, as others may change it without this node.
+/// Returns the current inputs of a view's query, or `None` if they can change without this node noticing.
 fn read(engine: &Arc<Shared>, catalog: &Arc<Catalog>, id: RelationId) -> Option<Read> {
     if !engine.cluster.nodes().is_empty() {
         return None;

@@ -1,4 +1,5 @@
-//! Events go when their topic has kept them for long enough, but for those that a consumer has yet to work on; and answers that no client asks for any more.
+//! Deletes events that have exceeded their topic's retention, unless a consumer still needs them. Also deletes expired
+//! responses of idempotent requests.
 
 use super::batch::{ended, parsed, run};
 use crate::clock;
@@ -10,27 +11,27 @@ use atoll_ports::session::Session;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked for them.
+/// Interval between retention runs.
 pub(super) const PERIOD: Duration = Duration::from_secs(10);
 
-/// Rows that one transaction deletes, or a few more.
+/// Approximate number of rows deleted per transaction.
 const MOST: usize = 1000;
 
-/// How long an answer is kept for a request that may come again.
+/// How long the response of an idempotent request is stored, in microseconds.
 const ANSWERS_STAY: i64 = 86_400_000_000;
 
-/// Deletes what is old enough.
+/// Deletes all expired rows.
 pub(super) async fn apply(engine: Arc<Shared>) {
     let catalog = engine.cluster.catalog();
     let answers = catalog.table(ANSWERS).map(|table| table.id);
     for table in catalog.topics.keys().copied().chain(answers) {
-        // As it is now, each time: how long something is kept may change meanwhile.
+        // Reread the catalog for each batch, because the retention period may change.
         while let Some(old) = Old::of(&engine.cluster.catalog(), table) {
             match old.delete(&engine).await {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    tracing::warn!(table = old.table, %error, "rows whose time is over stay for now");
+                    tracing::warn!(table = old.table, %error, "could not delete expired rows");
                     break;
                 }
             }
@@ -38,19 +39,19 @@ pub(super) async fn apply(engine: Arc<Shared>) {
     }
 }
 
-/// Rows whose time is over.
+/// Describes the expired rows of one table.
 struct Old {
     id: RelationId,
-    /// The table, quoted.
+    /// The quoted table name.
     table: String,
-    /// The column in whose order they go.
+    /// The column that determines the order of deletion.
     order: (&'static str, SqlType),
     condition: String,
     parameters: Vec<(SqlType, Value)>,
 }
 
 impl Old {
-    /// Those of a table; `None`: it keeps them for good.
+    /// Describes the expired rows of a table. Returns `None` if its rows never expire.
     fn of(catalog: &Catalog, id: RelationId) -> Option<Old> {
         let table = catalog.tables.get(&id)?;
         let time = |time| (SqlType::TimestampTz(None), Value::TimestampTz(time));
@@ -67,7 +68,8 @@ impl Old {
             .unwrap_or(i64::MAX)
             .saturating_mul(1_000_000);
         let until = clock::now().saturating_sub(stay);
-        // By the key, as ids grow with time; who has brought an id of his own is asked for the time as well.
+        // Generated IDs increase with time, so filter by key. Also check the event time, because clients can supply
+        // their own IDs.
         let mut condition = format!("{EVENT_ID} < $1 AND {EVENT_AT} < $2");
         for consumer in catalog.consumers_of(id) {
             for table in [consumer.definition.waiting(), consumer.definition.rejected()] {
@@ -83,9 +85,9 @@ impl Old {
         })
     }
 
-    /// Deletes the first of them; whether there may be more.
+    /// Deletes one batch. Returns true if more rows may remain.
     async fn delete(&self, engine: &Arc<Shared>) -> Result<bool> {
-        // Consumers may be others' than the topic.
+        // Run as the bootstrap role, because the topic and its consumers may have different owners.
         let mut session = engine.own_session(BOOTSTRAP_ROLE, self.id, "retention")?;
         let done = self.delete_some(&mut *session).await;
         ended(session, done).await

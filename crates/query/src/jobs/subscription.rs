@@ -1,7 +1,9 @@
-//! A consumer of a topic at a broker: records are fetched, and what it makes of them is committed together with its offsets.
+//! Consumes a topic at a broker. The effects of the fetched records are committed atomically with the consumer's
+//! offsets.
 //!
-//! Invariants: an offset passes a record only in the transaction that has its effects or sets it aside. After any error the subscription is
-//! dropped, and the next one begins at the stored offsets. Where the broker has lost what waits, it stops and says so.
+//! Invariants: an offset advances past a record only in the transaction that applies or dead-letters it. After any
+//! error the subscription is dropped, and the next one resumes from the stored offsets. If the broker has lost pending
+//! records, the consumer stops and reports an error.
 
 use super::batch::{Batch, Source, ended, parsed, reason, run};
 use super::offsets::{self, INVALIDATED, Position, Positions, taken_by_another};
@@ -16,28 +18,28 @@ use atoll_ports::site::RowChange;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often the broker is asked how far its partitions go, and the tables whether somebody has changed them.
+/// Minimum interval between refreshes of the broker's end offsets and of the stored positions.
 const SURVEY: Duration = Duration::from_secs(1);
 
-/// Records that are tried again at once.
+/// Number of dead-lettered records retried per batch.
 const AGAIN: usize = 100;
 
 /// The last column of the dead-letter table, unless an older release created the table.
 const RECORD_KEY: &str = "record_key";
 
-/// A consumer's way through a topic.
+/// A consumer's open subscription to a topic.
 pub(super) struct Subscription {
     broker: Arc<dyn Broker>,
     reader: Box<dyn Reader>,
-    /// As they are stored. The reader is at their offsets.
+    /// The stored positions. The reader is at the same offsets.
     positions: Positions,
     next_survey: Instant,
 }
 
-/// A record, and its event or why it is none.
+/// A record, and its event or decoding error.
 type Decoded = (Record, Result<Row>);
 
-/// The topic of a batch's consumer.
+/// Returns the topic of the batch's consumer.
 fn topic<'c>(batch: &Batch<'c>) -> Result<(&'c Arc<Table>, &'c BrokerTopic)> {
     let id = batch.consumer.topic;
     batch
@@ -45,7 +47,7 @@ fn topic<'c>(batch: &Batch<'c>) -> Result<(&'c Arc<Table>, &'c BrokerTopic)> {
         .tables
         .get(&id)
         .zip(batch.catalog.at_broker(id))
-        .ok_or_else(|| Error::internal("a consumer has no topic"))
+        .ok_or_else(|| Error::internal("topic of consumer is missing from the catalog"))
 }
 
 fn decoded(batch: &Batch<'_>, records: Vec<Record>) -> Result<Vec<Decoded>> {
@@ -66,7 +68,7 @@ fn next_offsets(positions: &Positions) -> Vec<i64> {
 }
 
 impl Subscription {
-    /// Works on the next records, for which it waits a moment.
+    /// Waits briefly for the next records and processes them.
     pub(super) async fn step(last: Option<Subscription>, batch: &Batch<'_>) -> Result<Subscription> {
         let (broker, at) = batch.engine.outside.broker(batch.catalog, batch.consumer.topic)?;
         let mut this = match last.filter(|last| Arc::ptr_eq(&last.broker, &broker)) {
@@ -75,7 +77,7 @@ impl Subscription {
                 retry(batch).await?;
                 let began = Instant::now();
                 let positions = survey(batch, &*broker, at).await?;
-                // With many partitions or a broker far away, it takes a tenth of the time.
+                // With many partitions or a distant broker, limit this to about a tenth of the time.
                 let next_survey = Instant::now() + (10 * began.elapsed()).clamp(SURVEY, 10 * SURVEY);
                 let reader = match last.filter(|last| next_offsets(&last.positions) == next_offsets(&positions)) {
                     Some(last) => last.reader,
@@ -86,7 +88,7 @@ impl Subscription {
         };
         let fetched = this.reader.fetch().await?;
         batch.work_on(&mut this.positions, &decoded(batch, fetched.records)?).await?;
-        // Behind the last records there may be offsets without any.
+        // The last records may be followed by offsets that have no record.
         let mut passed = this.positions.clone();
         for (position, offset) in passed.values_mut().zip(fetched.offsets) {
             position.next = offset;
@@ -96,7 +98,7 @@ impl Subscription {
         Ok(Subscription { positions: passed, ..this })
     }
 
-    /// Whether nothing waits.
+    /// Returns true if no records are pending.
     pub(super) fn is_idle(&self) -> bool {
         offsets::backlog(&self.positions).0 == 0
     }
@@ -111,7 +113,7 @@ async fn store(batch: &Batch<'_>, old: &Positions, new: &Positions) -> Result<()
     ended(session, done).await
 }
 
-/// Brings the stored positions up to date with what the broker has: a new partition is read from its oldest record.
+/// Updates the stored positions from the broker's partition offsets. A new partition is read from its oldest record.
 async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Result<Positions> {
     let mut session = batch.session()?;
     let stored = offsets::read(&session.begin_statement().await?, batch.consumer).await;
@@ -126,13 +128,13 @@ async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Res
         let old = stored.get(&partition).copied().unwrap_or(new);
         let begins_to_wait = old.end <= old.next && old.next < extent.end;
         let since = if begins_to_wait { new.since } else { old.since };
-        // The mark is stored, so the consumer stays stopped when the new topic grows beyond the old offsets.
+        // Persist the invalidation, so that the consumer stays stopped when the new topic grows beyond the old offsets.
         let is_invalidated = is_recreated || old.end == INVALIDATED;
         let end = if is_invalidated { INVALIDATED } else { extent.end };
         positions.insert(partition, Position { end, since, ..old });
         if is_invalidated || !(extent.start..=extent.end).contains(&old.next) {
             gaps.push(format!(
-                "partition {partition} has offsets {} to {}, and {} is next",
+                "partition {partition} has offsets {} to {}, but the next offset to read is {}",
                 extent.start, extent.end, old.next
             ));
             let resume = if is_invalidated { extent.start } else { old.next.min(extent.end).max(extent.start) };
@@ -147,9 +149,9 @@ async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Res
     }
     let (name, gaps, seeks) = (quote_ident(&batch.consumer.definition.name), gaps.join("; "), seeks.join(", "));
     let remedy = if positions.values().any(|position| position.end == INVALIDATED) {
-        " because it was recreated or truncated; to read all records that it has now"
+        " because it was recreated or truncated; to read all of its current records, run"
     } else {
-        "; to go on without them"
+        "; to skip them, run"
     };
     let message = format!(
         "topic \"{}\" at site \"{}\" has lost records ({gaps}){remedy}: ALTER CONSUMER {name} SEEK {seeks}",
@@ -158,7 +160,7 @@ async fn survey(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Res
     Err(Error::new(ErrorKind::NotInPrerequisiteState, message))
 }
 
-/// Works on the records that were set aside and are to be tried again.
+/// Processes the dead-lettered records that are marked for retry.
 async fn retry(batch: &Batch<'_>) -> Result<()> {
     let rejected = quoted(&batch.consumer.definition.rejected());
     let has_keys = batch.catalog.tables.get(&batch.consumer.rejected).is_some_and(|table| has_key_column(table));
@@ -175,7 +177,7 @@ async fn retry(batch: &Batch<'_>) -> Result<()> {
                 let key = if let Value::Bytea(key) = key { Some(key) } else { None };
                 Ok(Record { partition, offset, time, key, value: Some(value) })
             }
-            _ => Err(Error::internal("a record that was set aside is not what it should be")),
+            _ => Err(Error::internal("invalid row in dead-letter table")),
         };
         let records = ended(session, found).await?.rows.into_iter().map(record).collect::<Result<Vec<_>>>()?;
         if records.is_empty() {
@@ -185,7 +187,7 @@ async fn retry(batch: &Batch<'_>) -> Result<()> {
     }
 }
 
-/// Sets those records aside that are no events, and gives the others.
+/// Dead-letters the records that could not be decoded, and returns the events of the others.
 async fn events(batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<Events> {
     for (record, error) in records.iter().filter_map(|(record, event)| Some((record, event.as_ref().err()?))) {
         set_aside(batch, session, record, error).await?;
@@ -198,7 +200,7 @@ async fn set_aside(batch: &Batch<'_>, session: &mut SqlSession, record: &Record,
     let txn = session.begin_statement().await?;
     let table = events_table(&txn, batch.consumer.rejected)?;
     let mut new = vec![Value::Int4(record.partition), Value::Int8(record.offset)];
-    // It is there already if the consumer was led back to it.
+    // The row already exists if the consumer was rewound to this record.
     let old = txn.find_unique(&table, None, &new).await?;
     let value = record.value.clone().unwrap_or_default();
     new.extend([Value::TimestampTz(record.time), Value::Bytea(value), Value::Bool(false)]);
@@ -214,9 +216,9 @@ async fn set_aside(batch: &Batch<'_>, session: &mut SqlSession, record: &Record,
     txn.write(&table, vec![change]).await
 }
 
-/// Where records wait.
+/// A queue of pending records.
 trait Queue: Send + Sync {
-    /// Lets some wait no longer, if the session commits.
+    /// Dequeues `records` in the session's transaction.
     fn remove(
         &self,
         batch: &Batch<'_>,
@@ -224,7 +226,7 @@ trait Queue: Send + Sync {
         records: &[Decoded],
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// It has.
+    /// Updates in-memory state after the dequeue has committed.
     fn removed(&mut self, _records: &[Decoded]) {}
 }
 
@@ -244,7 +246,7 @@ impl Queue for Positions {
     }
 }
 
-/// The records that were set aside.
+/// The queue of dead-lettered records that are marked for retry.
 struct Retried;
 
 impl Queue for Retried {

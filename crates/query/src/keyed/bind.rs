@@ -1,4 +1,4 @@
-//! Recognising keyed statements.
+//! Recognizes and binds keyed statements.
 
 use super::formula::Formula;
 use super::{Action, Plan, Source, Update};
@@ -18,10 +18,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Plan {
-    /// The statement as a keyed one; `None`: it is not of that form. `inferred` has the parameters' types so far.
+    /// Binds a keyed statement. Returns `None` if the statement is not keyed. `inferred` holds the parameter types
+    /// inferred so far.
     ///
     /// # Errors
-    /// Those of binding its expressions.
+    /// Any error from binding its expressions.
     pub(crate) fn of(
         state: &SessionState,
         catalog: &Arc<Catalog>,
@@ -72,7 +73,7 @@ impl Plan {
                         _ => return Ok(None),
                     }
                 }
-                // The same column twice would be moved out of the row twice.
+                // Execution moves values out of the row, so a column cannot be selected twice.
                 let mut distinct = positions.clone();
                 distinct.sort_unstable();
                 distinct.dedup();
@@ -159,7 +160,7 @@ impl Plan {
                 }
                 None => {
                     let (from, value) = params::plain_literal(expr)?;
-                    // Only what converts without loss stands for the comparison.
+                    // A literal can replace the comparison only if it converts without loss.
                     let exact = matches!(
                         (&from, ty),
                         (SqlType::Int8, SqlType::Int2 | SqlType::Int4 | SqlType::Int8) | (SqlType::Text, _)
@@ -187,7 +188,7 @@ impl Update {
         assignments: Vec<(usize, Expr)>,
         inferred: &BTreeMap<usize, SqlType>,
     ) -> Result<Option<Update>> {
-        // Parameters are columns after the row's own. All of them must have a type by now.
+        // Parameters are appended to the row as extra columns, so all their types must be known.
         let count = inferred.keys().last().map_or(0, |n| n + 1);
         let Some(parameters) = (0..count).map(|n| inferred.get(&n).cloned()).collect::<Option<Vec<_>>>() else {
             return Ok(None);
@@ -221,7 +222,7 @@ impl Update {
     }
 }
 
-/// The table and what it is called in the statement.
+/// Returns the single table in `from`, and the name by which the statement refers to it.
 fn one_table(catalog: &Catalog, from: &TableWithJoins) -> Option<(Arc<Table>, String)> {
     let TableFactor::Table { name, alias, args: None, with_hints, version: None, sample: None, .. } = &from.relation
     else {
@@ -235,7 +236,7 @@ fn one_table(catalog: &Catalog, from: &TableWithJoins) -> Option<(Arc<Table>, St
     Some((table, alias))
 }
 
-/// The visible column that an expression is.
+/// Returns the position of the visible column that `expr` references, if it is a plain column reference.
 fn column(table: &Table, alias: &str, expr: &Expr) -> Option<usize> {
     let ident = match expr {
         Expr::Identifier(i) => i,
@@ -248,7 +249,8 @@ fn column(table: &Table, alias: &str, expr: &Expr) -> Option<usize> {
     table.position_of(&fold(ident)).filter(|p| !table.columns[*p].hidden)
 }
 
-/// Collects `column = literal or parameter`, joined by AND; false: something else is there, or a column twice.
+/// Collects `column = literal or parameter` conditions joined by AND. Returns false for any other condition, or if a
+/// column appears twice.
 fn equalities<'a>(table: &Table, alias: &str, expr: &'a Expr, found: &mut BTreeMap<usize, &'a Expr>) -> bool {
     match expr {
         Expr::Nested(inner) => equalities(table, alias, inner, found),
@@ -267,8 +269,8 @@ fn equalities<'a>(table: &Table, alias: &str, expr: &'a Expr, found: &mut BTreeM
     }
 }
 
-/// Whether an expression is made of columns, literals, parameters and arithmetic only: no subqueries, no functions whose value
-/// depends on the statement.
+/// Returns true if an expression consists only of columns, literals, parameters and arithmetic, without subqueries or
+/// function calls.
 fn evaluable(expr: &Expr) -> bool {
     match expr {
         Expr::Identifier(i) => i.quote_style.is_some() || !i.value.eq_ignore_ascii_case("default"),

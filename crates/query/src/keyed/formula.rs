@@ -1,14 +1,15 @@
-//! New values that a site computes as the engine does: columns, parameters, whole numbers, and their sums, differences and products.
+//! Update expressions that a site evaluates exactly as the engine would: columns, parameters, integers, and their sums,
+//! differences and products.
 //!
-//! Invariant: all parts of a formula have the type of the column that it is for, so no engine has anything to convert, and an overflow is
-//! the same error (22003) everywhere.
+//! Invariant: every part of a formula has the type of its target column, so no engine needs to convert values, and an
+//! overflow raises 22003 everywhere.
 
 use crate::dml::params;
 use atoll_model::{Result, SqlType, Table, Value};
 use atoll_ports::query::{Arithmetic, SiteExpr};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr};
 
-/// A value over a row and parameters.
+/// An expression over a row and parameters.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Formula {
     Column(usize, SqlType),
@@ -18,7 +19,8 @@ pub(super) enum Formula {
 }
 
 impl Formula {
-    /// An expression for a column of a type; `column` tells which column of the table an expression is. `None`: it is not of that form.
+    /// Converts an expression for a target column of type `ty`. `column` resolves column references. Returns `None` if
+    /// the expression is not of this form.
     pub(super) fn of(
         expr: &Expr,
         ty: &SqlType,
@@ -36,7 +38,7 @@ impl Formula {
             return (parameters.get(at) == Some(ty)).then(|| Formula::Parameter(at, ty.clone()));
         }
         if let Some((SqlType::Int8, Value::Int8(n))) = params::plain_literal(expr) {
-            // PostgreSQL takes it for an integer if it fits one.
+            // PostgreSQL types a literal as `integer` if it fits.
             let small = i32::try_from(n).ok()?;
             let value = if *ty == SqlType::Int4 { Value::Int4(small) } else { Value::Int8(n) };
             return Some(Formula::Number(ty.clone(), value));
@@ -57,10 +59,10 @@ impl Formula {
         }
     }
 
-    /// The formula with its parameters' values.
+    /// Substitutes the parameter values.
     ///
     /// # Errors
-    /// Those of `given`.
+    /// Any error from `given`.
     pub(super) fn with(&self, given: &impl Fn(usize) -> Result<Value>) -> Result<SiteExpr> {
         Ok(match self {
             Formula::Column(position, ty) => SiteExpr::Column { source: 0, position: *position, ty: ty.clone() },

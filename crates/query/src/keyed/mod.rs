@@ -1,8 +1,9 @@
-//! Statements pinned to a key: `SELECT columns`, `UPDATE` and `DELETE` of one table `WHERE` every key column equals a literal or
-//! parameter. They run straight against storage: no planner, no optimizer.
+//! Keyed statements: single-table `SELECT columns`, `UPDATE` and `DELETE` whose `WHERE` equates every key column to a
+//! literal or parameter. They run directly against storage, without the planner or optimizer.
 //!
-//! Invariant: the answer is the one that the general path would give. Whatever is not surely of this form is not taken. The row's
-//! newest version under its lock is what READ COMMITTED may change, since the key alone decides whether it qualifies.
+//! Invariant: the result is the same as on the general path. A statement that is not certainly of this form falls back
+//! to that path. Under READ COMMITTED the latest version of the locked row can be modified directly, because the key
+//! alone decides whether it qualifies.
 
 mod bind;
 mod formula;
@@ -19,14 +20,14 @@ use datafusion::physical_expr::PhysicalExpr;
 use formula::Formula;
 use std::sync::Arc;
 
-/// A keyed statement.
+/// A bound keyed statement.
 pub(crate) struct Plan {
-    /// The catalog that it holds for.
+    /// The catalog against which the plan was bound.
     catalog: Arc<Catalog>,
     table: Arc<Table>,
-    /// One for each key column, in key order.
+    /// The source of each key column's value, in key order.
     key: Vec<Source>,
-    /// Positions, within the key, of the columns that place a row; `None`: the key does not tell the fragment.
+    /// Positions of the fragmentation columns within the key. `None` if the key does not determine the fragment.
     placement: Option<Vec<usize>>,
     action: Action,
 }
@@ -42,22 +43,23 @@ enum Action {
     Delete,
 }
 
-/// Expressions over the row, followed by the parameters.
+/// The SET expressions, evaluated over the row's columns followed by the parameters.
 struct Update {
     positions: Vec<usize>,
     values: Vec<Arc<dyn PhysicalExpr>>,
     schema: SchemaRef,
     types: Vec<SqlType>,
-    /// Types of the parameters in `types`, which those given are converted to.
+    /// The parameter types at the end of `types`. Supplied values are converted to them.
     parameters: Vec<SqlType>,
-    /// The same values as sites compute them, where all are of that form.
+    /// The same expressions in a form that sites can evaluate, if all of them have one.
     formulas: Option<Vec<Formula>>,
 }
 
-/// Runs a keyed statement of a session in this time zone; `None`: the catalog has changed since it was bound.
+/// Runs a keyed statement in the session time zone `zone`. Returns `None` if the catalog has changed since it was
+/// bound.
 ///
 /// # Errors
-/// Those of storage, locks, constraints, and of converting parameters.
+/// Any error from storage, locking, constraint checks or parameter conversion.
 pub(crate) async fn run(
     plan: &Plan,
     txn: &Arc<dyn Transaction>,
@@ -70,7 +72,7 @@ pub(crate) async fn run(
     }
     let key = plan.key(param_types, params, zone)?;
     let rows = match key {
-        // Nothing equals NULL.
+        // No row can match, for example because the value is NULL.
         None => 0..0,
         Some(ref key) => plan.candidates(key),
     };
@@ -122,7 +124,7 @@ fn done(tag: &'static str, rows: u64) -> Execution {
 }
 
 impl Plan {
-    /// The columns of its rows.
+    /// Returns the result columns.
     pub(crate) fn columns(&self) -> &[ResultColumn] {
         match &self.action {
             Action::Select { columns, .. } => columns,
@@ -130,12 +132,12 @@ impl Plan {
         }
     }
 
-    /// Whether it changes nothing.
+    /// Returns true if the statement is read-only.
     pub(crate) fn reads(&self) -> bool {
         matches!(self.action, Action::Select { .. })
     }
 
-    /// Whether it holds for this catalog, so that it runs as it is.
+    /// Returns true if the plan was bound against `catalog` and can run without rebinding.
     pub(crate) fn is_of(&self, catalog: &Arc<Catalog>) -> bool {
         Arc::ptr_eq(catalog, &self.catalog)
     }
@@ -144,12 +146,12 @@ impl Plan {
         FragmentRef { table: self.table.clone(), at }
     }
 
-    /// The key's values; `None`: no row has them.
+    /// Evaluates the key. Returns `None` if no row can have it.
     fn key(&self, types: &[SqlType], params: &[Value], zone: &Zone) -> Result<Option<Vec<Value>>> {
         let mut key = Vec::with_capacity(self.key.len());
         for (source, id) in self.key.iter().zip(&self.table.key) {
             let column = self.table.position(*id).map(|p| &self.table.columns[p]);
-            let column = column.ok_or_else(|| Error::internal("a key column is missing"))?;
+            let column = column.ok_or_else(|| Error::internal("key column is missing from the table"))?;
             let (ty, value) = match source {
                 Source::Parameter(at) => (types.get(*at), params.get(*at)),
                 Source::Literal(ty, value) => (Some(ty), Some(value)),
@@ -194,7 +196,7 @@ impl Plan {
 }
 
 impl Update {
-    /// What the site is to compute, with these parameters.
+    /// Binds the parameters into expressions for the site to evaluate, if the update can be pushed down.
     fn at_site(&self, types: &[SqlType], params: &[Value], zone: &Zone) -> Result<Option<Vec<(usize, SiteExpr)>>> {
         let Some(formulas) = &self.formulas else { return Ok(None) };
         let given = |at: usize| match (types.get(at), params.get(at), self.parameters.get(at)) {

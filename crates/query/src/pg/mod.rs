@@ -1,6 +1,6 @@
-//! PostgreSQL's face: its grammar, its functions, its catalogs, on top of DataFusion.
+//! PostgreSQL compatibility on top of DataFusion: grammar, functions and system catalogs.
 //!
-//! Invariant: what is here answers as PostgreSQL does or refuses with PostgreSQL's SQLSTATE; it never guesses.
+//! Invariant: everything here either returns PostgreSQL's result or fails with PostgreSQL's SQLSTATE. It never guesses.
 
 pub(crate) mod casts;
 pub mod catalogs;
@@ -22,7 +22,7 @@ pub use parse::Statement;
 use atoll_model::{Catalog, Error, ErrorKind, Result};
 use datafusion::sql::sqlparser::ast;
 
-/// Parses the text of one statement that sqlparser reads.
+/// Parses exactly one statement in sqlparser's grammar.
 ///
 /// # Errors
 /// 42601.
@@ -30,25 +30,25 @@ pub fn parse_one(sql: &str) -> Result<ast::Statement> {
     let mut items = parse::parse(sql)?;
     match (items.pop().map(|item| item.statement), items.is_empty()) {
         (Some(Statement::Sql(statement)), true) => Ok(*statement),
-        _ => Err(Error::new(ErrorKind::Syntax, "a single query is needed here")),
+        _ => Err(Error::new(ErrorKind::Syntax, "expected a single query")),
     }
 }
 
 /// Parses one expression and rewrites it for the planner.
 ///
 /// # Errors
-/// 42601, and those of [`rewrite::expression`].
+/// 42601, or any error from [`rewrite::expression`].
 pub fn parse_expression(sql: &str) -> Result<ast::ExprWithAlias> {
     let mut expr = parse::parse_expression(sql)?;
     rewrite::expression(&mut expr)?;
     Ok(ast::ExprWithAlias { expr, alias: None })
 }
 
-/// Rewrites a statement for the planner; `catalog` tells the keys of the tables that it names, `relations` their columns, if it is of
-/// those that [`rewrite::scopes::concerns`].
+/// Rewrites a statement for the planner. `catalog` provides the keys of the referenced tables. `relations` provides
+/// their columns, and is needed if [`rewrite::scopes::concerns`] is true for the statement.
 ///
 /// # Errors
-/// `NotSupported` for what would otherwise be misread.
+/// `NotSupported` for constructs that the planner would misinterpret.
 pub fn rewrite(
     mut statement: ast::Statement,
     catalog: &Catalog,

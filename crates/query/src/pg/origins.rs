@@ -1,6 +1,8 @@
-//! The types of `jsonb` and `inet` values that the planner takes for text: what `CASE`, `coalesce`, `nullif` and `unnest` give.
+//! Recovers the types of `jsonb` and `inet` values that the planner treats as text, such as the results of `CASE`,
+//! `coalesce`, `nullif` and `unnest`.
 //!
-//! Invariant: no plan is changed. The type is found by following a value to where it comes from, so that it is compared as what it is.
+//! Invariant: plans are not modified. The type is found by tracing a value to its origin, so that it is compared with
+//! the right semantics.
 
 use crate::expressions;
 use atoll_model::SqlType;
@@ -11,12 +13,13 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Whether values of a type are carried as text, and compare otherwise.
+/// Returns true if the type is represented as text but does not compare as text.
 pub(crate) fn is_keyed_text(ty: &SqlType) -> bool {
     matches!(ty, SqlType::Jsonb | SqlType::Inet)
 }
 
-/// The type of an expression, if it is one of those; `of_column` knows more of columns than `schema`.
+/// Returns the type of an expression if it is `jsonb` or `inet`. `of_column` supplies column types that `schema` has
+/// lost.
 pub(super) fn of_expr(
     expr: &Expr,
     schema: &DFSchema,
@@ -38,12 +41,12 @@ pub(super) fn of_expr(
     }
 }
 
-/// The same of a column that `node` reads.
+/// Like [`of_expr`], for an input column of `node`.
 fn of_input(node: &LogicalPlan, column: &Column) -> Option<SqlType> {
     node.inputs().into_iter().find_map(|input| of_output(input, input.schema().maybe_index_of_column(column)?))
 }
 
-/// The same of a column that `node` gives.
+/// Like `of_expr`, for an output column of `node`.
 pub(crate) fn of_output(node: &LogicalPlan, at: usize) -> Option<SqlType> {
     let declared = SqlType::of_field(node.schema().fields().get(at)?)?;
     if declared != SqlType::Text {
@@ -67,15 +70,15 @@ pub(crate) fn of_output(node: &LogicalPlan, at: usize) -> Option<SqlType> {
     }
 }
 
-/// As [`expressions::inputs`], with the types that the columns which `node` reads have lost on their way.
+/// Like [`expressions::inputs`], but restores the lost types of the columns that `node` reads.
 ///
 /// # Errors
-/// The planner's.
+/// Any DataFusion error.
 pub(crate) fn inputs(node: &LogicalPlan) -> Result<DFSchema> {
     let schema = expressions::inputs(node);
     let mut read = HashSet::new();
     node.apply_expressions(|expr| {
-        // What is only handed on is not compared.
+        // A column that is only passed through is not compared.
         if !matches!((node, expr), (LogicalPlan::Projection(_), Expr::Column(_))) {
             read.extend(expr.column_refs().into_iter().filter_map(|column| schema.maybe_index_of_column(column)));
         }

@@ -1,22 +1,23 @@
-//! UUIDs that grow with time (version 7), as PostgreSQL 18 makes them: milliseconds, the fraction of the millisecond in 4096ths, random bits.
+//! Time-ordered UUIDs (version 7) in PostgreSQL 18's layout: milliseconds, a 12-bit fraction of a millisecond, and
+//! random bits.
 //!
-//! Invariant: each is greater than the one before it in this process, whatever the clock does.
+//! Invariant: each UUID is greater than the previous one from this process, even if the clock goes backwards.
 
 use crate::clock;
 use atoll_ports::broker::Record;
 use std::sync::atomic::{AtomicU64, Ordering};
 use uuid::Uuid;
 
-/// Bits of the fraction.
+/// Number of bits in the sub-millisecond fraction.
 const FRACTION: u32 = 12;
 
-/// The bit at which the time begins.
+/// Bit offset of the timestamp.
 const TIME: u32 = 80;
 
-/// The version, in its place.
+/// The version field, shifted into position.
 const VERSION: u128 = 7 << 76;
 
-/// The time of the last one, in 4096ths of a millisecond.
+/// The time of the last UUID, in 4096ths of a millisecond.
 static LAST: AtomicU64 = AtomicU64::new(0);
 
 fn ticks(micros: i64) -> u64 {
@@ -29,25 +30,26 @@ fn of_ticks(ticks: u64, random: u128) -> Uuid {
     Uuid::from_u128((millis << TIME) | VERSION | (fraction << 64) | random)
 }
 
-/// The next one.
+/// Generates the next UUID.
 pub(crate) fn next() -> Uuid {
     let now = ticks(clock::now());
     let grown = |last: u64| Some(now.max(last + 1));
-    // The update always gives something, and so is no error.
+    // The closure always returns `Some`, so the update cannot fail.
     let last = LAST.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).unwrap_or_else(|last| last);
-    // Of a random one, the last 64 bits have the variant and 62 random ones.
+    // The low 64 bits of a version 4 UUID are the variant and 62 random bits.
     let random = Uuid::new_v4().as_u128() & u128::from(u64::MAX);
     of_ticks(now.max(last + 1), random)
 }
 
-/// The least one of a time in microseconds since 1970.
+/// Returns the smallest UUID for a time in microseconds since the Unix epoch.
 pub(crate) fn first_of(micros: i64) -> String {
     of_ticks(ticks(micros), 1 << 63).to_string()
 }
 
-/// That of a broker's record which brings none: its time, with its topic, partition and offset in the place of the fraction and the random bits.
+/// Derives an event ID for a broker record that has none. It has the record's time, with the topic, partition and
+/// offset in place of the fraction and random bits.
 pub(crate) fn of_record(topic: &str, record: &Record) -> String {
-    // FNV-1a: it has to be the same in every version.
+    // Use FNV-1a, because the hash must be stable across releases.
     let topic = topic.bytes().fold(0x811c_9dc5, |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     let place = u64::from(topic.wrapping_add_signed(record.partition));
     let millis = ticks(record.time) >> FRACTION;
@@ -56,7 +58,7 @@ pub(crate) fn of_record(topic: &str, record: &Record) -> String {
     uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer()).to_owned()
 }
 
-/// When one of version 7 was made, in microseconds since 1970.
+/// Returns the time of a version 7 UUID, in microseconds since the Unix epoch.
 pub(crate) fn time_of(uuid: &str) -> Option<i64> {
     let uuid = Uuid::parse_str(uuid).ok().filter(|uuid| uuid.get_version_num() == 7)?.as_u128();
     let (millis, fraction) = (uuid >> TIME, (uuid >> 64) & ((1 << FRACTION) - 1));

@@ -1,8 +1,9 @@
-//! The session's time zone in plans.
+//! The session time zone in query plans.
 //!
-//! Invariant: functions and casts read the zone when they run, from DataFusion's options. Constants are folded with it, so an optimized
-//! plan holds for one zone, which is part of what plans are kept by; so does the style of dates, which the zone carries. A moment that a text gives without an offset is one of the session's
-//! zone; in a stored definition it is one of UTC, whoever uses the definition.
+//! Invariant: functions and casts read the zone from DataFusion's options at run time. Constant folding uses it too, so
+//! an optimized plan is valid for only one zone, and the zone is part of the plan cache key. The same applies to the
+//! date style, which the zone carries. A timestamp literal without an offset is in the session zone, except in a stored
+//! definition, where it is in UTC for every session.
 
 use super::unknown::{UnknownLiterals, literal};
 use crate::{expressions, rows};
@@ -14,7 +15,7 @@ use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::AnalyzerRule;
 
-/// Carries the zone into functions, as an extension of DataFusion's options.
+/// Passes the zone to functions as a DataFusion configuration extension.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SessionZone(pub(crate) Zone);
 
@@ -22,12 +23,12 @@ crate::carried::carried!(SessionZone, "atoll_zone");
 
 static UTC: Zone = Zone::UTC;
 
-/// The zone that options carry.
+/// Returns the zone stored in `options`, or UTC.
 pub(crate) fn of(options: &ConfigOptions) -> &Zone {
     options.extensions.get::<SessionZone>().map_or(&UTC, |zone| &zone.0)
 }
 
-/// Whether the text of such values is another one in another zone.
+/// Returns true if the text format of the type depends on the time zone.
 pub(crate) fn matters(ty: &SqlType) -> bool {
     match ty {
         SqlType::TimestampTz(_) => true,
@@ -36,7 +37,7 @@ pub(crate) fn matters(ty: &SqlType) -> bool {
     }
 }
 
-/// Whether the session decides which value of the type a text is: by its zone, or by the order of its dates.
+/// Returns true if parsing `given` as this type depends on the session's time zone or date order.
 pub(crate) fn decides(ty: &SqlType, given: &str) -> bool {
     match ty {
         SqlType::Array(item) => has_date(item),
@@ -49,7 +50,7 @@ fn has_date(ty: &SqlType) -> bool {
     matches!(ty, SqlType::Date | SqlType::Timestamp(_) | SqlType::TimestampTz(_))
 }
 
-/// The plan of a stored definition, whose literals are read in UTC.
+/// Resolves the literals in the plan of a stored definition, interpreting them in UTC.
 pub(crate) fn stored(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError> {
     let plan = UnknownLiterals.analyze(plan, &ConfigOptions::default())?;
     let read = |expr: Expr| match cast_literal(&expr) {
@@ -63,15 +64,15 @@ pub(crate) fn stored(plan: LogicalPlan) -> Result<LogicalPlan, DataFusionError> 
     plan.transform_up_with_subqueries(|node| expressions::map(node, |expr| expr.transform_up(read))).data()
 }
 
-/// A literal text whose cast the session decides.
+/// Matches a cast of a text literal whose value depends on the session.
 fn cast_literal(expr: &Expr) -> Option<(SqlType, &str)> {
     let Expr::Cast(cast) = expr else { return None };
     let (ty, text) = (SqlType::of_field(&cast.field)?, literal(&cast.expr)?);
     decides(&ty, text).then_some((ty, text))
 }
 
-/// Refuses a definition whose dates or moments would mean others when it is used: where the session is not in UTC, each moment needs its
-/// offset; where it does not read dates as month, day and year, each begins with its year.
+/// Rejects a definition whose date or timestamp literals would change meaning when it is used. Outside UTC, a timestamp
+/// needs an explicit offset. If the date order is not MDY, a date must start with the year.
 ///
 /// # Errors
 /// `NotSupported`.
@@ -90,12 +91,12 @@ pub(crate) fn check_definition(expr: &Expr, zone: &Zone) -> Result<()> {
     let Some((ty, given)) = found else { return Ok(()) };
     let meant =
         text::to_text_in(&ty, &text::parse_in(&ty, &given, zone)?, &zone.clone().with_dates(DateStyle::default()));
-    let why = if matters(&ty) && text::is_local(&given) { "without an offset from UTC" } else { "with its year last" };
-    Err(Error::unsupported(format!("\"{given}\" {why} in a definition is not supported"))
-        .hint(format!("Write '{meant}'.")))
+    let why = if matters(&ty) && text::is_local(&given) { "without a UTC offset" } else { "with the year last" };
+    Err(Error::unsupported(format!("cannot use \"{given}\" {why} in a stored definition"))
+        .hint(format!("Use '{meant}' instead.")))
 }
 
-/// The same for every expression of a plan.
+/// Applies [`check_definition`] to every expression of a plan.
 ///
 /// # Errors
 /// `NotSupported`.

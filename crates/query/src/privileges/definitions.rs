@@ -1,7 +1,8 @@
-//! Who may define what: owners what is theirs, administrators what concerns the cluster, roles with CREATEROLE other roles.
+//! Privilege checks for DDL. Owners may change their own objects, administrators may make cluster-wide changes, and
+//! roles with CREATEROLE may manage other roles.
 //!
-//! Invariant: a definition is checked by the commands that it comes to, before the first of them is applied; a new kind of command
-//! does not compile before it has been said here who may issue it.
+//! Invariant: all catalog commands of a DDL statement are checked before the first one is applied. The match on
+//! commands is exhaustive, so a new kind of command does not compile until it has a privilege rule here.
 
 use super::{Identity, administrator, denied, insufficient, kind};
 use crate::ddl::{Step, relation_name};
@@ -12,16 +13,19 @@ use atoll_model::{
 };
 use datafusion::sql::sqlparser::ast::{ObjectName, Statement as Ast};
 
-/// What is asked before a definition is bound: what its steps do not say, and the privileges on a relation that is to be changed, so that
-/// strangers are told of those first, as by PostgreSQL, and nothing about the relation.
+/// Checks privileges before a DDL statement is bound.
+///
+/// This covers requirements that the bound steps do not reveal, and privileges on the relation to be changed. As in
+/// PostgreSQL, an unprivileged role gets the permission error first, so binding errors do not disclose details of the
+/// relation.
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
 pub(crate) fn may_run(statement: &Statement, catalog: &Catalog, role: &str) -> Result<()> {
-    // A name that can be none of the schema `public` is answered by binding.
+    // The binder reports names that are not valid in schema `public`.
     let owns_named = |name: &ObjectName| relation_name(name).map_or(Ok(()), |name| owns(catalog, role, &name));
     match statement {
-        // What the site's user can reach, everybody could otherwise.
+        // Otherwise any role could access everything that the site's login can access.
         Statement::ImportSchema { .. } => administrator(catalog, role, "adopt tables of a site"),
         Statement::SetOwner { name, kind: Owned::Consumer, .. } => owns_consumer(catalog, role, name),
         Statement::AlterSequence { name, .. } | Statement::SetOwner { name, .. } => owns(catalog, role, name),
@@ -30,7 +34,7 @@ pub(crate) fn may_run(statement: &Statement, catalog: &Catalog, role: &str) -> R
         Statement::Sql(ast) => match ast.as_ref() {
             Ast::AlterTable(alter) => owns_named(&alter.name),
             Ast::CreateIndex(create) => owns_named(&create.table_name),
-            // Here what is no table is told so first.
+            // Skip relations that are not tables, so that the wrong-object-type error takes precedence.
             Ast::Truncate(truncate) => {
                 let names = truncate.table_names.iter().filter_map(|target| relation_name(&target.name).ok());
                 let tables = |name: &String| catalog.table(name).is_some() || catalog.fragment(name).is_some();
@@ -42,16 +46,16 @@ pub(crate) fn may_run(statement: &Statement, catalog: &Catalog, role: &str) -> R
     }
 }
 
-/// Whether a role may take all the steps of a definition.
+/// Checks that the current role may execute all steps of a DDL statement.
 ///
 /// # Errors
-/// `InsufficientPrivilege`.
+/// `InsufficientPrivilege`, or `ObjectInUse` if a step drops the current user or the session user.
 pub(crate) fn steps(steps: &[Step], catalog: &Catalog, who: &Identity) -> Result<()> {
     let role = &*who.current_user;
     if catalog.is_superuser(role) {
         return commands(steps).try_for_each(|command| own_role(command, who));
     }
-    // A table that is made anew, as ADD PRIMARY KEY does: that is a change of the old one.
+    // A table rewrite (such as ADD PRIMARY KEY) creates a new table, but is checked as a change to the old one.
     let anew = commands(steps).find_map(|command| match command {
         CatalogCommand::TakeAccess { relation, .. } => Some(relation.as_str()),
         _ => None,
@@ -82,10 +86,10 @@ fn commands(steps: &[Step]) -> impl Iterator<Item = &CatalogCommand> {
     })
 }
 
-/// Nobody drops the role that they are.
+/// Rejects dropping the current user or the session user.
 fn own_role(command: &CatalogCommand, who: &Identity) -> Result<()> {
     let CatalogCommand::DropRole { name } = command else { return Ok(()) };
-    let in_use = |what: &str| Err(Error::new(ErrorKind::ObjectInUse, format!("{what} user cannot be dropped")));
+    let in_use = |which: &str| Err(Error::new(ErrorKind::ObjectInUse, format!("{which} user cannot be dropped")));
     match name.as_str() {
         name if name == &*who.current_user => in_use("current"),
         name if name == &*who.session_user => in_use("session"),
@@ -93,7 +97,7 @@ fn own_role(command: &CatalogCommand, who: &Identity) -> Result<()> {
     }
 }
 
-/// What there is not is left to the catalog, which says so.
+/// Checks that `role` may apply a catalog command. Missing objects pass the check, and the catalog reports them later.
 fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<()> {
     match command {
         // The statement's other commands check the privileges on the table, but only if it exists. Until then it counts
@@ -170,20 +174,20 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
             if definition.shadows_built_in_route() {
                 administrator(catalog, role, "create an endpoint under /data or /cluster")?;
             }
-            // Whoever could put an endpoint before another's would get its requests.
+            // An overlapping endpoint could intercept requests to another role's endpoint.
             let others = catalog.endpoints.values().filter(|other| other.definition.overlaps(definition));
             match others.into_iter().find(|other| !catalog.acts_for(role, catalog.owner_of(other.id))) {
                 Some(other) if other.definition.path != definition.path || *replace => Err(insufficient(format!(
-                    "must be owner of endpoint {}, which answers some of the same requests",
+                    "must be owner of endpoint {}, which matches some of the same requests",
                     other.definition.name()
                 ))),
                 _ => Ok(()),
             }
         }
         CatalogCommand::DropEndpoint { name } => owns(catalog, role, name),
-        // It would be read and written with the site's login.
+        // The topic would be read and written with the site's credentials.
         CatalogCommand::CreateTopic { broker: Some(_), .. } if !catalog.is_superuser(role) => {
-            Err(insufficient("must be superuser to create a topic at a broker"))
+            Err(insufficient("must be superuser to create a topic on a broker"))
         }
         CatalogCommand::CreateTopic { table, .. } | CatalogCommand::CreateMaterialized { table, .. } => {
             create_table(table, catalog, role)
@@ -194,7 +198,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
         | CatalogCommand::SetRefresh { name, .. } => owns(catalog, role, name),
         CatalogCommand::CreateConsumer { definition, .. } => {
             may_create(catalog, role)?;
-            // Whoever writes to the topic writes for the consumer from then on.
+            // From now on, every write to the topic also writes on behalf of the consumer.
             has(catalog, role, &definition.topic, Privileges::SELECT.and(Privileges::REFERENCES))?;
             owns_consumer(catalog, role, &definition.name)
         }
@@ -207,7 +211,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
                 return Err(insufficient("must be superuser to create superusers"));
             }
             if name == atoll_model::ADMINISTRATORS {
-                return Err(insufficient(format!("must be superuser to create the role {name}")));
+                return Err(insufficient(format!("must be superuser to create role \"{name}\"")));
             }
             Ok(())
         }
@@ -235,7 +239,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
             }
             may_create(catalog, owner)
         }
-        // For a primary key, which is an index.
+        // Adding a primary key creates an index, so `TakeAccess` also requires CREATE on the schema.
         CatalogCommand::ReplaceTable { from, .. } => owns(catalog, role, from),
         CatalogCommand::TakeAccess { relation: _, from } => {
             owns(catalog, role, from)?;
@@ -260,7 +264,7 @@ fn may_apply(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<
     }
 }
 
-/// Whether the grantor of a grant is who may give it for the role.
+/// Checks that `role` may grant the privileges as the grantor that `grant` records.
 fn gives(grant: &Grant, catalog: &Catalog, role: &str) -> Result<()> {
     let object = match grant.relation.as_deref() {
         None => Securable::Schema,
@@ -292,7 +296,7 @@ fn create_table(new: &NewTable, catalog: &Catalog, role: &str) -> Result<()> {
         | NewFragmentation::Range(_)
         | NewFragmentation::Hash(_) => None,
     };
-    // To be placed as another table's rows are binds that table as a foreign key does.
+    // Colocation constrains the parent table as a foreign key does, so it also requires REFERENCES.
     let parents = new.foreign_keys.iter().map(|key| &key.parent).chain(derived);
     parents
         .filter(|parent| **parent != new.name)
@@ -303,7 +307,7 @@ fn manages_roles(catalog: &Catalog, role: &str, what: &str) -> Result<()> {
     if catalog.is_superuser(role) || catalog.roles.get(role).is_some_and(|r| r.create_role) {
         return Ok(());
     }
-    Err(insufficient(format!("permission denied to {what}")).hint("The role needs the attribute CREATEROLE."))
+    Err(insufficient(format!("permission denied to {what}")).hint("The role must have the CREATEROLE attribute."))
 }
 
 fn alter_role(name: &str, attributes: &RoleChange, catalog: &Catalog, role: &str) -> Result<()> {
@@ -325,16 +329,20 @@ fn alter_role(name: &str, attributes: &RoleChange, catalog: &Catalog, role: &str
         return Ok(());
     }
     Err(insufficient("permission denied")
-        .hint("The role needs the attribute CREATEROLE; everybody may change their own password."))
+        .hint("The role must have the CREATEROLE attribute. Any role can change its own password."))
 }
 
-/// What CREATEROLE does not reach. PostgreSQL 15 lets it alter and give members of superusers, by which one becomes a superuser.
+/// Returns the error for a target role that CREATEROLE is not sufficient to manage. This is stricter than PostgreSQL
+/// 15, where CREATEROLE can alter and grant members of superuser roles, and so escalate to superuser.
 fn above_create_role(what: &str, role: &str) -> Error {
-    insufficient(format!("must be superuser to {what} role \"{role}\""))
-        .detail(format!("It is the role {0}, or a member of it or of a superuser.", atoll_model::ADMINISTRATORS))
+    insufficient(format!("must be superuser to {what} role \"{role}\"")).detail(format!(
+        "The role is {0}, a member of that role, or a member of a superuser role.",
+        atoll_model::ADMINISTRATORS
+    ))
 }
 
-/// CREATEROLE reaches every role that is no way to administer the cluster: those take the ADMIN OPTION, or a superuser.
+/// Checks that `role` may grant or revoke membership in `granted`. CREATEROLE is sufficient unless `granted` can
+/// administer the cluster, which requires ADMIN OPTION or a superuser.
 fn gives_membership(granted: &str, catalog: &Catalog, role: &str) -> Result<()> {
     if catalog.is_superuser(granted) && !catalog.is_superuser(role) {
         return Err(insufficient("must be superuser to alter superusers"));
@@ -346,13 +354,13 @@ fn gives_membership(granted: &str, catalog: &Catalog, role: &str) -> Result<()> 
     Err(insufficient(format!("must have admin option on role \"{granted}\"")))
 }
 
-/// CREATE in the schema `public`.
+/// Checks that `role` has the CREATE privilege on schema `public`.
 fn may_create(catalog: &Catalog, role: &str) -> Result<()> {
     if catalog.privileges_of(role, Securable::Schema).contain(Privileges::CREATE) {
         return Ok(());
     }
     Err(insufficient("permission denied for schema public").hint(format!(
-        "A superuser may GRANT CREATE ON SCHEMA public TO {}.",
+        "A superuser can run GRANT CREATE ON SCHEMA public TO {}.",
         crate::pg::functions::definitions::quote_ident(role)
     )))
 }
@@ -366,7 +374,7 @@ fn has(catalog: &Catalog, role: &str, relation: &str, wanted: Privileges) -> Res
     }
 }
 
-/// Whether a role is the owner of a relation (of an index or a fragment: of its table), or stands for it.
+/// Checks that `role` has the privileges of the relation's owner. An index or fragment has the owner of its table.
 fn owns(catalog: &Catalog, role: &str, relation: &str) -> Result<()> {
     match catalog.secured_relation(relation) {
         Some(id) if !catalog.acts_for(role, catalog.owner_of(id)) => {
@@ -376,7 +384,7 @@ fn owns(catalog: &Catalog, role: &str, relation: &str) -> Result<()> {
     }
 }
 
-/// Whether a role is the owner of a consumer, if there is one of that name, or stands for it.
+/// Checks that `role` has the privileges of the consumer's owner, if the consumer exists.
 fn owns_consumer(catalog: &Catalog, role: &str, name: &str) -> Result<()> {
     match catalog.consumer(name) {
         Some(consumer) if !catalog.acts_for(role, catalog.owner_of(consumer.waiting)) => {

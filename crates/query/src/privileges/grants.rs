@@ -1,4 +1,5 @@
-//! GRANT, REVOKE, ALTER ROLE and their like, which say CURRENT_USER: what they change, who gives it, and what PostgreSQL warns of.
+//! Binding of GRANT, REVOKE, ALTER ROLE and other statements that can refer to CURRENT_USER. Determines the catalog
+//! changes, the grantor, and the warnings that PostgreSQL would issue.
 
 use super::Identity;
 use crate::ddl::{self, Bound, Step};
@@ -9,10 +10,10 @@ use atoll_model::{
 };
 use datafusion::sql::sqlparser::ast::{AlterTableOperation, Owner, Statement as Ast};
 
-/// Binds a statement about privileges, membership and owners; `None`: it is none.
+/// Binds a statement that changes privileges, role membership or ownership. Returns `None` for any other statement.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Fails if the statement is invalid, or names an object or role that does not exist.
 pub(crate) fn bind(statement: &Statement, catalog: &Catalog, who: &Identity) -> Result<Option<Bound>> {
     Ok(Some(match statement {
         Statement::Grant(grant) if names_blobs(&grant.on) && catalog.table(BLOBS).is_none() => {
@@ -26,7 +27,7 @@ pub(crate) fn bind(statement: &Statement, catalog: &Catalog, who: &Identity) -> 
         }
         Statement::CreateRole { name, attributes, if_not_exists } if !attributes.in_roles.is_empty() => {
             let mut bound = ddl::create_role(name, attributes, *if_not_exists, catalog)?;
-            // One that is there is left as it is.
+            // With IF NOT EXISTS, an existing role is left unchanged.
             if !bound.steps.is_empty() {
                 for role in &attributes.in_roles {
                     let (role, member, grantor) = (role.clone(), name.clone(), who.current_user.to_string());
@@ -75,7 +76,7 @@ pub(crate) fn bind(statement: &Statement, catalog: &Catalog, who: &Identity) -> 
     }))
 }
 
-/// ALTER … OWNER TO
+/// Binds `ALTER … OWNER TO`.
 fn give_away(name: &str, kind: Owned, if_exists: bool, owner: &str, catalog: &Catalog) -> Result<Bound> {
     let object = catalog.names.get(name);
     let consumer = catalog.consumer(name).filter(|_| kind == Owned::Consumer);
@@ -104,7 +105,7 @@ fn give_away(name: &str, kind: Owned, if_exists: bool, owner: &str, catalog: &Ca
             Err(missing)
         };
     }
-    // A consumer belongs to whom its tables do.
+    // A consumer's owner is the owner of its tables.
     let relations = match consumer {
         Some(consumer) => vec![consumer.definition.waiting(), consumer.definition.rejected()],
         None => vec![name.to_owned()],
@@ -116,9 +117,9 @@ fn give_away(name: &str, kind: Owned, if_exists: bool, owner: &str, catalog: &Ca
     Ok(bound)
 }
 
-/// The name of a role that is not PUBLIC.
+/// Resolves a role specification to a role name. Rejects PUBLIC.
 fn named(role: &RoleName, who: &Identity) -> Result<String> {
-    grantee(role, who)?.ok_or_else(|| Error::new(ErrorKind::Syntax, "a role is needed here, not PUBLIC"))
+    grantee(role, who)?.ok_or_else(|| Error::new(ErrorKind::Syntax, "PUBLIC cannot be used as a role name here"))
 }
 
 fn grantee(role: &RoleName, who: &Identity) -> Result<Option<String>> {
@@ -161,7 +162,8 @@ fn membership(
     Ok(bound)
 }
 
-/// An object of a GRANT: its name (`None`: the schema), what it is to the catalog, what PostgreSQL calls it.
+/// The target of a GRANT: its name (`None` for the schema), its catalog identity, and its kind as named in PostgreSQL's
+/// messages.
 struct Object {
     relation: Option<String>,
     securable: Securable,
@@ -182,8 +184,8 @@ fn privileges(grant: &GrantPrivileges, catalog: &Catalog, who: &Identity) -> Res
         let possible = catalog.privileges_on(object.securable);
         let wanted = wanted(grant, possible, &object)?;
         if object.securable == Securable::Schema && revoke && wanted.contain(Privileges::USAGE) {
-            return Err(Error::unsupported("USAGE of the schema public cannot be taken from anybody")
-                .hint("REVOKE CREATE ON SCHEMA public; what is in the schema has privileges of its own."));
+            return Err(Error::unsupported("revoking USAGE on schema public is not supported")
+                .hint("Use REVOKE CREATE ON SCHEMA public, or revoke privileges on the objects in the schema."));
         }
         let (grantor, may_give) = catalog.grantor_for(&who.current_user, object.securable, wanted);
         let given = wanted.both(may_give);
@@ -191,7 +193,7 @@ fn privileges(grant: &GrantPrivileges, catalog: &Catalog, who: &Identity) -> Res
         if may_give.is_empty() && catalog.privileges_of(&who.current_user, object.securable).is_empty() {
             return Err(super::insufficient(format!("permission denied for {} {name}", object.kind)));
         }
-        // ALL means all that one may give.
+        // ALL means all privileges that the grantor may grant.
         if given.is_empty() || (given != wanted && !is_all(grant)) {
             let few = if given.is_empty() { "no" } else { "not all" };
             let (verb, sqlstate) = if revoke { ("could be revoked", "01006") } else { ("were granted", "01007") };
@@ -219,7 +221,7 @@ fn is_all(grant: &GrantPrivileges) -> bool {
     matches!(grant.privileges.as_slice(), [one] if one == "ALL")
 }
 
-/// The privileges that are named, as far as the object has them.
+/// Returns the privileges that the statement names. Fails if one does not apply to the object.
 fn wanted(grant: &GrantPrivileges, possible: Privileges, object: &Object) -> Result<Privileges> {
     if is_all(grant) {
         return Ok(possible);
@@ -239,13 +241,15 @@ fn wanted(grant: &GrantPrivileges, possible: Privileges, object: &Object) -> Res
     Ok(wanted)
 }
 
-/// Everybody who may log in may connect to the one database: granting that changes nothing, and nothing else can be granted on it.
+/// Binds GRANT or REVOKE on the database. Only GRANT CONNECT is accepted. It has no effect, because every role that can
+/// log in may connect.
 fn connect_only(grant: &GrantPrivileges, bound: Bound) -> Result<Bound> {
     if grant.revoke.is_none() && !grant.option && grant.privileges.iter().all(|p| p == "CONNECT") {
         return Ok(bound);
     }
     Err(Error::unsupported("privileges on the database other than GRANT CONNECT are not supported").hint(
-        "ALTER ROLE … NOLOGIN keeps a role from connecting; CREATE ON SCHEMA public is what making tables takes.",
+        "Use ALTER ROLE ... NOLOGIN to prevent a role from connecting. To allow creating tables, grant CREATE \
+ON SCHEMA public.",
     ))
 }
 
@@ -284,15 +288,13 @@ fn objects(on: &GrantObjects, catalog: &Catalog) -> Result<Vec<Object>> {
                     Some(NamedObject::Table(id)) => relation(name, "table", *id),
                     Some(NamedObject::View(id)) => relation(name, "view", *id),
                     Some(NamedObject::Fragment(_)) => {
-                        return Err(Error::unsupported(format!(
-                            "privileges on the fragment \"{name}\" are not supported"
-                        ))
-                        .hint("A fragment has the privileges of its table: grant them there."));
+                        return Err(Error::unsupported(format!("privileges on fragment \"{name}\" are not supported"))
+                            .hint("A fragment has the privileges of its table. Grant them on the table instead."));
                     }
                     Some(NamedObject::Index(_)) => {
                         return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is an index")));
                     }
-                    // A relation's name that looks like one is none.
+                    // An endpoint is not a relation, even though they share a namespace.
                     Some(NamedObject::Endpoint(_)) | None => return Err(ddl::undefined_table(name)),
                 });
             }

@@ -1,10 +1,15 @@
-//! Who may do what: the one place at which every statement is checked, against the privileges that the catalog holds.
+//! Authorization: the single place where every statement is checked against the privileges in the catalog.
 //!
-//! The rules and the messages are PostgreSQL's. Invariants: a statement is checked when it runs, prepared or not, as the role that the
-//! session then has ([`Identity`]); its names mean what they mean to its transaction, the privileges are those in force at that moment,
-//! however old the transaction is ([`Footing`]); what a view reads is checked as the view's owner; a definition is checked command by
-//! command ([`definitions`]), so no statement can come around it. A superuser costs three comparisons of addresses ([`Authority`]), as
-//! long as every view's owner is a superuser as well; any other statement costs as many more once it has been checked ([`Checked`]).
+//! The rules and messages are PostgreSQL's. Invariants:
+//!
+//! - A statement, prepared or not, is checked at execution time as the session's current role ([`Identity`]).
+//! - Names are resolved in the transaction's catalog, but privileges come from the latest catalog, however old the
+//!   transaction is ([`Footing`]).
+//! - The relations that a view reads are checked as the view's owner.
+//! - DDL is checked per catalog command ([`definitions`]), so no statement can bypass the check.
+//!
+//! For a superuser the check costs three pointer comparisons ([`Authority`]), provided that every view's owner is also
+//! a superuser. For other roles it costs as many again after the first check ([`Checked`]).
 
 mod definitions;
 mod grants;
@@ -21,49 +26,51 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Who a session is, and where: what constants of its plans depend on.
+/// The session's user, role and time zone, on which the constants in its plans depend.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// Who has connected.
+    /// The user that connected.
     pub session_user: Arc<str>,
-    /// Whose privileges count: the same, or the role that SET ROLE has chosen.
+    /// The role whose privileges apply: the session user, or the role chosen by SET ROLE.
     pub current_user: Arc<str>,
     /// The session's time zone.
     pub zone: Zone,
 }
 
 impl Identity {
-    /// A user who has connected, in UTC.
+    /// Creates the identity of a newly connected user, in UTC.
     pub fn of(user: &str) -> Self {
         let user: Arc<str> = user.into();
         Identity { session_user: user.clone(), current_user: user, zone: Zone::UTC }
     }
 }
 
-/// What a statement is judged by. PostgreSQL looks privileges up as they are at the moment, whatever snapshot a transaction has: so does
-/// this, or who has begun a transaction would keep what is taken from them.
+/// The two catalogs of a privilege check. As in PostgreSQL, privileges come from the latest catalog, not the
+/// transaction's snapshot. Otherwise an open transaction would keep a revoked privilege.
 #[derive(Clone)]
 pub(crate) struct Footing {
-    /// What names mean: the catalog that the transaction sees.
+    /// The transaction's catalog, used to resolve names.
     seen: Arc<Catalog>,
-    /// Whose roles, owners and privileges count: the newest, or the transaction's own where it has changed it.
+    /// The source of roles, owners and privileges: the latest catalog, or the transaction's own if it has changed the
+    /// catalog.
     in_force: Arc<Catalog>,
 }
 
 impl Footing {
-    /// That of a transaction that sees one catalog, while another is the newest that is committed.
+    /// Creates the context from the transaction's catalog and the latest committed one.
     pub(crate) fn of(seen: Arc<Catalog>, newest: Arc<Catalog>) -> Self {
-        // Who changes the catalog holds its lock: nothing newer than its own can be committed.
+        // A transaction that changes the catalog holds its lock, so no newer catalog can be committed.
         let in_force = if newest.version < seen.version { seen.clone() } else { newest };
         Footing { seen, in_force }
     }
 
-    /// The catalog whose roles count.
+    /// Returns the catalog that defines the current roles.
     pub(crate) fn in_force(&self) -> &Arc<Catalog> {
         &self.in_force
     }
 
-    /// The catalog whose owner and privileges of a relation count. On one that is there no longer nobody can change them.
+    /// Returns the catalog that defines a relation's owner and privileges. If the relation has since been dropped, they
+    /// can no longer change, so the transaction's catalog is used.
     fn about(&self, relation: RelationId) -> &Catalog {
         if self.in_force.has_relation(relation) { &self.in_force } else { &self.seen }
     }
@@ -73,13 +80,13 @@ impl Footing {
     }
 }
 
-/// Whether a session's role need not be asked about, remembered for one footing: a superuser, where the views are superusers', too. What
-/// the owner of a view may not read, nobody reads through it.
+/// Caches whether privilege checks can be skipped for a role in one context. They can if the role and all view owners
+/// are superusers. Even a superuser cannot read through a view what its owner cannot read.
 #[derive(Default)]
 pub(crate) struct Authority(Option<(Footing, Arc<str>, bool)>);
 
 impl Authority {
-    /// Whether the role may run any statement.
+    /// Returns true if the role may run any statement.
     pub(crate) fn suffices(&mut self, footing: &Footing, role: &Arc<str>) -> bool {
         if let Some((known, of, suffices)) = &self.0
             && known.is(footing)
@@ -95,12 +102,12 @@ impl Authority {
     }
 }
 
-/// The footing and the role for which a bound statement was last found to be allowed.
+/// The context and role for which a bound statement last passed its privilege check.
 #[derive(Default)]
 pub(crate) struct Checked(Mutex<Option<(Footing, Arc<str>)>>);
 
 impl Checked {
-    /// Checks a statement unless it has been for this footing and role.
+    /// Checks a statement, unless it has already passed for this context and role.
     ///
     /// # Errors
     /// `InsufficientPrivilege`.
@@ -115,7 +122,7 @@ impl Checked {
     }
 }
 
-/// Whether a role may read and change what a statement reads and changes.
+/// Checks that a role may read and modify everything that a statement accesses.
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
@@ -123,7 +130,7 @@ fn check(statement: &Statement, footing: &Footing, role: &str) -> Result<()> {
     all(&needs::of(&footing.seen, statement), footing, role, &mut BTreeSet::new())
 }
 
-/// Whether a role may read what a query reads that is kept.
+/// Checks that a role may read everything that a stored query reads.
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
@@ -143,7 +150,7 @@ fn all(needs: &[Need], footing: &Footing, role: &str, views: &mut BTreeSet<Relat
         if !enough {
             return Err(denied(catalog, &need.relation));
         }
-        // What a view reads, its owner reads. A view is looked into once: it has one owner.
+        // A view's query is checked as its owner. Each view needs only one check, because it has one owner.
         if let Some(view) = catalog.views.get(&id)
             && views.insert(id)
         {
@@ -154,7 +161,7 @@ fn all(needs: &[Need], footing: &Footing, role: &str, views: &mut BTreeSet<Relat
     Ok(())
 }
 
-/// What PostgreSQL calls the kind of a relation in messages.
+/// Returns PostgreSQL's name for the kind of a relation, for use in messages.
 fn kind(catalog: &Catalog, relation: &str) -> &'static str {
     match catalog.names.get(relation) {
         Some(NamedObject::View(_)) => "view",
@@ -165,7 +172,7 @@ fn kind(catalog: &Catalog, relation: &str) -> &'static str {
     }
 }
 
-/// `permission denied for table t`
+/// Builds an error such as `permission denied for table t`.
 fn denied(catalog: &Catalog, relation: &str) -> Error {
     insufficient(format!("permission denied for {} {relation}", kind(catalog, relation))).table(relation)
 }
@@ -174,7 +181,7 @@ fn insufficient(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InsufficientPrivilege, message.into())
 }
 
-/// Whether a role may use a sequence in one of these ways.
+/// Checks that a role has at least one of the privileges `any_of` on a sequence.
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
@@ -191,7 +198,7 @@ pub(crate) fn may_use_sequence(
     Ok(())
 }
 
-/// Whether a role may do what concerns the cluster.
+/// Checks that a role may perform cluster administration.
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
@@ -199,8 +206,10 @@ pub(crate) fn administrator(catalog: &Catalog, role: &str, what: &str) -> Result
     if catalog.is_administrator(role) {
         return Ok(());
     }
-    Err(insufficient(format!("permission denied to {what}"))
-        .hint(format!("Only superusers and members of the role {} do that.", atoll_model::ADMINISTRATORS)))
+    Err(insufficient(format!("permission denied to {what}")).hint(format!(
+        "Only superusers and members of role {} may perform this operation.",
+        atoll_model::ADMINISTRATORS
+    )))
 }
 
 #[cfg(test)]

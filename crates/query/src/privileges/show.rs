@@ -1,13 +1,14 @@
-//! Privileges as catalogs and functions show them: access control lists as PostgreSQL writes them, and answers of `has_…_privilege`.
+//! Privileges as shown by system catalogs and functions: access control lists in PostgreSQL's text format, and the
+//! results of `has_…_privilege`.
 
 use atoll_model::{AccessEntry, Catalog, Error, ErrorKind, Privileges, Result, Securable};
 
-/// An access control list as in `pg_class.relacl`; `None`: the default one.
+/// Returns an object's access control list as in `pg_class.relacl`, or `None` if it has the default privileges.
 pub(crate) fn list(catalog: &Catalog, object: Securable) -> Option<Vec<String>> {
     catalog.stored_list(object).map(|list| list.iter().map(entry).collect())
 }
 
-/// `grantee=privileges/grantor`, a star behind what may be given on.
+/// Formats an entry as `grantee=privileges/grantor`. An asterisk follows each privilege that has the grant option.
 fn entry(entry: &AccessEntry) -> String {
     let letters: String = entry
         .privileges
@@ -25,10 +26,11 @@ fn quoted(name: &str) -> String {
     }
 }
 
-/// Whether a role (`None`: everybody) has any of the privileges that a text names, as `SELECT, INSERT WITH GRANT OPTION`.
+/// Returns true if `role` (`None` for PUBLIC) has any of the privileges listed in `text`, such as
+/// `SELECT, INSERT WITH GRANT OPTION`.
 ///
 /// # Errors
-/// `InvalidParameterValue` for what is no privilege of such objects.
+/// `InvalidParameterValue` if a privilege is unknown or does not apply to this kind of object.
 pub(crate) fn has_any(
     catalog: &Catalog,
     role: Option<&str>,
@@ -48,7 +50,7 @@ pub(crate) fn has_any(
     Ok(any)
 }
 
-/// The privileges that a text names, each with whether the option to give it is asked for.
+/// Parses a comma-separated list of privileges. Each is paired with true if it has WITH GRANT OPTION.
 ///
 /// # Errors
 /// `InvalidParameterValue`.

@@ -1,10 +1,10 @@
-//! What statements are found to need.
+//! Tests of the privileges that statements require.
 
 use super::*;
 use crate::pg::parse;
 use atoll_model::{CatalogCommand, NewColumn, NewTable, SqlType, Value};
 
-/// A catalog with a table `t (id, n)`.
+/// Returns a catalog with a table `t (id, n)`.
 fn catalog() -> Catalog {
     let column = |name: &str| NewColumn {
         name: name.into(),
@@ -16,12 +16,12 @@ fn catalog() -> Catalog {
         merge: None,
     };
     let table = NewTable::new("t", vec![column("id"), column("n")]);
-    Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(table))).expect("a table")
+    Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(table))).expect("the table should be created")
 }
 
 fn needed(sql: &str) -> Vec<String> {
     let catalog = catalog();
-    let statement = parse::parse(sql).expect("it parses").pop().expect("one statement").statement;
+    let statement = parse::parse(sql).expect("the SQL should parse").pop().expect("one statement").statement;
     let letters = |p: Privileges| p.each().map(|(_, letter, _)| letter).collect::<String>();
     let show = |need: Need| match need.wanted {
         Wanted::All(all) => format!("{} {}", need.relation, letters(all)),
@@ -67,7 +67,7 @@ fn a_name_of_with_hides_a_table_where_it_can_be_nothing_else() {
         ("WITH a AS (SELECT 1) SELECT (SELECT 1 FROM a) FROM a", vec![]),
         ("WITH RECURSIVE a AS (SELECT * FROM a) SELECT * FROM a", vec!["a r"]),
         ("WITH a AS (WITH b AS (SELECT 1) SELECT * FROM b) SELECT * FROM a, b", vec!["b r"]),
-        // Without RETURNING it is no name, and the table would be read.
+        // Without RETURNING the CTE cannot be referenced, so the name resolves to the table.
         ("WITH a AS (DELETE FROM b) SELECT * FROM a", vec!["b d", "a r"]),
         ("WITH a AS (DELETE FROM b RETURNING 1) SELECT * FROM a", vec!["b d"]),
     ] {

@@ -1,7 +1,7 @@
-//! Which order of a fragment to follow, and which parts of it: the access path of a scan.
+//! Access path selection: the index (or primary key) and the key ranges that a fragment scan uses.
 //!
-//! Invariant: the ranges together hold every row for which the domains hold; they are ascending and disjoint, so a scan of one
-//! after the other gives rows in the order's order, each once.
+//! Invariant: the ranges cover every row that satisfies the column domains. They are ascending and disjoint, so
+//! scanning them in sequence returns each row once, in index order.
 
 use super::predicate::Domains;
 use atoll_model::{ColumnId, Domain, IndexId, Table, Value};
@@ -9,33 +9,35 @@ use atoll_ports::site::KeyRange;
 use std::cmp::Ordering;
 use std::ops::Bound;
 
-/// Most ranges of one scan: beyond, the first of the conditions alone must do.
+/// Maximum number of key ranges in one scan. Conditions on later columns are not used if they would exceed it.
 const MAX_RANGES: usize = 512;
-/// An index is not worth its detour for fewer rows than this.
+/// Minimum row count at which a secondary index is worth the extra row lookups.
 const MIN_ROWS_FOR_INDEX: u64 = 64;
 
-/// How a fragment is read.
+/// The access path of a fragment scan.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
-    /// The order: `None`: the key's.
+    /// The index to scan, or `None` for the primary key.
     pub(crate) index: Option<IndexId>,
-    /// Its parts.
+    /// The key ranges to scan.
     pub(crate) ranges: Vec<KeyRange>,
-    /// Leading columns with single values.
+    /// The number of leading key columns that are constrained by equality.
     pub(crate) equal: usize,
-    /// Each of the ranges has one row at most.
+    /// True if each range contains at most one row.
     pub(crate) unique: bool,
 }
 
 impl Access {
-    /// The whole fragment in key order.
+    /// Returns a full scan in primary key order.
     pub(crate) fn whole() -> Self {
         Access { index: None, ranges: vec![KeyRange::ALL], equal: 0, unique: false }
     }
 
-    /// The best way to the rows that these domains leave. A full match of a unique order wins, then more leading equalities,
-    /// the key before an index; a range of an index alone is followed only when it has two ends, since each of its entries costs
-    /// a look-up of the row.
+    /// Chooses the best access path for the given column domains.
+    ///
+    /// A full match on a unique key wins. Otherwise the path with more leading equalities wins, and ties go to the
+    /// primary key. An index with only a range condition is used only if the range is bounded on both sides, because
+    /// each index entry costs a row lookup.
     pub(crate) fn choose(table: &Table, domains: &Domains, rows: u64) -> Self {
         let mut best = Self::along(&table.key, None, domains).unwrap_or_else(Self::whole);
         if best.equal == table.key.len() {
@@ -58,12 +60,13 @@ impl Access {
         best
     }
 
-    /// Whether it leaves anything out.
+    /// Returns true if this is not a full scan.
     pub(crate) fn is_bounded(&self) -> bool {
         !matches!(self.ranges.as_slice(), [r] if r.lower == Bound::Unbounded && r.upper == Bound::Unbounded)
     }
 
-    /// The parts of one order that these domains leave; `None`: all of it.
+    /// Returns the access path over the key `columns` that the domains select, or `None` if they do not restrict that
+    /// key.
     pub(crate) fn along(columns: &[ColumnId], index: Option<IndexId>, domains: &Domains) -> Option<Self> {
         let mut prefixes: Vec<Vec<Value>> = vec![vec![]];
         let mut equal = 0;

@@ -1,6 +1,6 @@
-//! The index that would help a query: one over the columns by which it picks rows of a large table that it has to read as a whole.
+//! Index advice: suggests an index on the filter columns of a query that scans a large table in full.
 //!
-//! Invariant: what a query looks for is kept apart from what helps, which is asked of the catalog of the day.
+//! Invariant: only the query's filter columns are recorded. The advice is computed on demand from the current catalog.
 
 use super::predicate::column_of;
 use super::table_of;
@@ -10,13 +10,13 @@ use atoll_ports::cluster::Cluster;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 
-/// Rows from which a table is worth an index.
+/// Minimum row count of a table for which an index is suggested.
 const LARGE: u64 = 1000;
 
-/// An index pays for a query that gives one in so many of the table's rows.
+/// An index is suggested only if the table has at least this many rows for each row that the query returns.
 const SHARE: u64 = 16;
 
-/// Columns of a table that a query compares with constants.
+/// The columns of a table that a query compares with constants.
 #[derive(Clone, Debug)]
 pub struct Search {
     table: RelationId,
@@ -24,10 +24,10 @@ pub struct Search {
 }
 
 impl Search {
-    /// Those of an optimized plan.
+    /// Collects the filter columns of each table scan in an optimized plan.
     pub(crate) fn all(plan: &LogicalPlan) -> Vec<Search> {
         let mut all = vec![];
-        // The walk fails only if this function does.
+        // The traversal cannot fail, because the closure never does.
         let _ = plan.apply_with_subqueries(|node| {
             if let LogicalPlan::TableScan(scan) = node
                 && let Some(table) = table_of(scan).map(|table| &table.table)
@@ -49,13 +49,14 @@ impl Search {
         all
     }
 
-    /// The statement that makes an index for a query which gives so many rows, if there is none.
+    /// Returns a CREATE INDEX statement that would help a query returning `rows` rows. Returns `None` if a suitable
+    /// index exists or none would help.
     pub(crate) fn advice(&self, rows: u64, catalog: &Catalog, cluster: &dyn Cluster) -> Option<String> {
         let table = catalog.tables.get(&self.table).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA))?;
         let mut orders = table.indexes.iter().map(|index| &index.columns).chain([&table.key]);
         let has_one = orders.any(|order| order.first().is_some_and(|first| self.columns.contains(first)));
         let all: u64 = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id).rows).sum();
-        // A list has told the fragments apart by it already.
+        // Skip the list fragmentation column, because fragment pruning already uses it.
         let tells = |id: &&ColumnId| table.fragmentation != atoll_model::Fragmentation::List(**id);
         let positions = self.columns.iter().filter(tells).filter_map(|id| table.position(*id));
         let columns: Vec<_> = positions.map(|at| quote_ident(&table.columns[at].name)).collect();

@@ -137,7 +137,7 @@ impl ScalarUDFImpl for AnyResult {
     }
 }
 
-/// What an array contains.
+/// Classification of an array by emptiness and NULLs.
 #[derive(Clone, Copy)]
 enum Elements {
     Empty,

@@ -1,12 +1,14 @@
-//! Subqueries that no join can stand for are run once for each distinct row of the outer values that they see.
+//! Evaluates subqueries that cannot be decorrelated, once for each distinct set of outer values.
 //!
-//! DataFusion turns a correlated subquery into a join where its shape allows; elsewhere (a scalar subquery without an aggregate, EXISTS or IN in
-//! a select list, `ARRAY(SELECT …)`, correlation by other than equality below an aggregate) it refuses. Here the analyzer puts a
-//! function in the subquery's place: the dependent join of Neumann and Kemper, *Unnesting Arbitrary Queries* (BTW 2015), evaluated
-//! with one run for each distinct binding of a batch.
+//! DataFusion converts a correlated subquery into a join if its shape allows, and rejects it otherwise. Rejected cases
+//! include a scalar subquery without an aggregate, EXISTS or IN in a select list, `ARRAY(SELECT …)`, and non-equality
+//! correlation below an aggregate. The analyzer rule in this module replaces such a subquery with a function call. The
+//! function is the dependent join of Neumann and Kemper, *Unnesting Arbitrary Queries* (BTW 2015), executed once for
+//! each distinct binding in a batch.
 //!
-//! Invariant: the subquery's plan inside the function has no reference to the outside: outer columns and the statement's
-//! parameters are the function's arguments, and placeholders `$outer0`, `$outer1`, … stand for them inside.
+//! Invariant: the subquery's plan inside the function has no outer references. Outer columns and statement parameters
+//! are passed as function arguments. The plan refers to them through placeholders: `$outer0`, `$outer1`, … for the
+//! outer columns.
 
 use super::correlation::{aggregates, has_column, inner_scope, outer_columns, pulls_up};
 use super::engine::Engine;
@@ -37,37 +39,38 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 
-/// The function's name, also in EXPLAIN.
+/// The name of the apply function, as shown in EXPLAIN.
 pub(crate) const NAME: &str = "atoll_apply";
 
-/// Stands around a scalar subquery that is to give all its rows as an array: `ARRAY(SELECT …)`.
+/// The name of the marker function that wraps the subquery of `ARRAY(SELECT …)`.
 pub(crate) const ARRAY: &str = "atoll_array";
 
-/// What becomes of the subquery's rows.
+/// How the subquery's rows are converted to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Kind {
-    /// The one value, or NULL.
+    /// The single value, or NULL if there is no row.
     Scalar,
-    /// All values.
+    /// An array of all values.
     Array,
-    /// Whether there is a row.
+    /// True if there is at least one row.
     Exists { negated: bool },
-    /// Whether the first argument is among the values.
+    /// True if the first argument equals one of the values.
     In { negated: bool },
-    /// All rows, as structs of fields [`field_name`]; `or_null`: one NULL where there is none.
+    /// An array of all rows, as structs whose fields are named by [`field_name`]. With `or_null`, an empty result
+    /// becomes a single NULL element.
     Rows { or_null: bool },
 }
 
-/// What a subquery's column is called in the struct of a row.
+/// Returns the struct field name for the subquery column at the given position.
 pub(super) fn field_name(at: usize) -> String {
     format!("c{at}")
 }
 
-/// A subquery as a function of the outer values that it sees.
+/// A subquery wrapped as a function of the outer values that it references.
 struct Apply {
     kind: Kind,
     plan: Arc<LogicalPlan>,
-    /// Placeholders' names, in the order of the arguments (behind the left operand of IN).
+    /// The placeholder names in argument order. For IN, the left operand precedes these arguments.
     names: Vec<String>,
     result: FieldRef,
     signature: Signature,
@@ -113,7 +116,7 @@ impl ScalarUDFImpl for Apply {
     }
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Err(external(Error::internal("a subquery was to be run outside of a query")))
+        Err(external(Error::internal("cannot evaluate a subquery outside of query execution")))
     }
 }
 
@@ -162,7 +165,7 @@ impl AsyncScalarUDFImpl for Apply {
 }
 
 impl Apply {
-    /// The subquery's one column for one binding.
+    /// Runs the subquery for one binding and returns its result as a single column.
     async fn run(&self, running: &Running, binding: &[ScalarValue]) -> Result<ArrayRef> {
         let plan = match self.optimized.get() {
             Some(plan) => plan.clone(),
@@ -195,7 +198,7 @@ impl Apply {
             columns.push(match (self.kind, batch.columns().first()) {
                 (Kind::Rows { .. }, _) => self.structs(batch)?,
                 (_, Some(column)) => column.clone(),
-                // SELECT without columns: EXISTS alone may have it.
+                // A SELECT without columns, which is only valid in EXISTS.
                 (_, None) => Arc::new(datafusion::arrow::array::NullArray::new(batch.num_rows())),
             });
             if rows >= enough {
@@ -217,7 +220,7 @@ impl Apply {
         }
     }
 
-    /// The type of one row, where rows are asked for.
+    /// Returns the struct type of one row, or `None` if the kind is not `Rows`.
     fn row_type(&self) -> Option<DataType> {
         match (self.kind, self.result.data_type()) {
             (Kind::Rows { .. }, DataType::List(item)) => Some(item.data_type().clone()),
@@ -227,7 +230,7 @@ impl Apply {
 
     fn structs(&self, batch: RecordBatch) -> Result<ArrayRef> {
         let Some(DataType::Struct(fields)) = self.row_type() else {
-            return Err(external(Error::internal("rows of a subquery are no structs")));
+            return Err(external(Error::internal("subquery row type is not a struct")));
         };
         let rows = batch.num_rows();
         let (_, columns, _) = batch.into_parts();
@@ -252,7 +255,7 @@ impl Apply {
     }
 }
 
-/// `left IN (values)` with SQL's NULLs.
+/// Evaluates `left IN (values)` with three-valued logic.
 fn member(values: &ArrayRef, left: Option<&ScalarValue>) -> Result<Option<bool>> {
     if values.is_empty() {
         return Ok(Some(false));
@@ -266,13 +269,13 @@ fn member(values: &ArrayRef, left: Option<&ScalarValue>) -> Result<Option<bool>>
     Ok(if values.null_count() > 0 { None } else { Some(false) })
 }
 
-/// `ARRAY(SELECT …)` until the analyzer puts [`Apply`] there.
+/// Marker for `ARRAY(SELECT …)`. The analyzer replaces it with [`Apply`].
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct ArrayOf {
     signature: Signature,
 }
 
-/// The function that [`ARRAY`] names.
+/// Returns the marker function named [`ARRAY`].
 pub(crate) fn array_function() -> ScalarUDF {
     ScalarUDF::from(ArrayOf { signature: Signature::any(1, Volatility::Volatile) })
 }
@@ -302,7 +305,7 @@ impl ScalarUDFImpl for ArrayOf {
     }
 }
 
-/// What a running query gives to the subqueries in it.
+/// The execution context that a query passes to its subqueries.
 pub(crate) struct Running {
     pub(crate) engine: Engine,
     pub(crate) state: SessionState,
@@ -310,7 +313,7 @@ pub(crate) struct Running {
     pub(crate) interrupt: Option<Arc<super::Interrupt>>,
 }
 
-/// Carries [`Running`] into the function, as an extension of DataFusion's options.
+/// A DataFusion config extension that passes [`Running`] to the apply function.
 #[derive(Clone, Default)]
 pub(crate) struct RunningQuery(pub(crate) Option<Arc<Running>>);
 
@@ -322,10 +325,10 @@ impl fmt::Debug for RunningQuery {
 
 crate::carried::carried!(RunningQuery, "atoll_query");
 
-/// Whether a plan runs subqueries this way.
+/// Returns true if the plan contains a call to the apply function.
 pub(crate) fn occurs(plan: &LogicalPlan) -> bool {
     let mut found = false;
-    // The walk fails only if the closure does.
+    // The traversal cannot fail, because the closure never does.
     let _ = plan.apply_with_subqueries(|node| {
         node.apply_expressions(|e| {
             found |= is_apply(e);
@@ -335,12 +338,12 @@ pub(crate) fn occurs(plan: &LogicalPlan) -> bool {
     found
 }
 
-/// Whether an expression runs one.
+/// Returns true if the expression contains a call to the apply function.
 pub(super) fn is_apply(expr: &Expr) -> bool {
     expr.exists(|e| Ok(matches!(e, Expr::ScalarFunction(f) if f.name() == NAME))).unwrap_or(false)
 }
 
-/// The rule.
+/// The analyzer rule that replaces subqueries with calls to the apply function.
 #[derive(Debug)]
 pub(crate) struct ApplySubqueries;
 
@@ -368,7 +371,7 @@ impl AnalyzerRule for ApplySubqueries {
                 LogicalPlan::Filter(_) => Place::Filter,
                 LogicalPlan::Projection(_) => Place::Projection,
                 LogicalPlan::Aggregate(_) => Place::Aggregate,
-                // A function that waits cannot be evaluated elsewhere.
+                // Other nodes cannot evaluate async functions.
                 _ => return Ok(Transformed::no(node)),
             };
             expressions::map(node, |expr| expr.rewrite(&mut Rewriter { schema: &schema, place }))?
@@ -382,7 +385,7 @@ pub(super) fn has_subquery(expr: &Expr) -> bool {
     expr.exists(|e| Ok(matches!(e, Expr::ScalarSubquery(_) | Expr::Exists(_) | Expr::InSubquery(_)))).unwrap_or(false)
 }
 
-/// The kind of node in which a subquery stands.
+/// The kind of plan node that contains a subquery.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     Filter,
@@ -424,13 +427,15 @@ impl TreeNodeRewriter for Rewriter<'_> {
 }
 
 impl<'a> Rewriter<'a> {
-    /// For subqueries that see these columns.
+    /// Creates a rewriter for subqueries whose outer columns come from `schema`.
     pub(super) fn within(schema: &'a DFSchema) -> Self {
         Rewriter { schema, place: Place::Projection }
     }
 
-    /// `x NOT IN (…)` of a filter as NOT EXISTS, where the subquery is correlated or `x` a constant: the planner's join for NOT IN knows of NULLs only among all values
-    /// together, not among those for one outer row. The filter's rows are those for which no value equals `x`, nor may equal it.
+    /// Rewrites `x NOT IN (…)` in a filter to NOT EXISTS, if the subquery is correlated or `x` is a constant.
+    ///
+    /// DataFusion's join for NOT IN detects NULLs across all values, not separately for each outer row. The rewritten
+    /// filter keeps a row if comparing `x` with each value yields neither true nor NULL.
     fn without_unknown(&self, expr: Expr) -> Result<(Expr, bool)> {
         let (expr, changed) = match expr {
             Expr::Not(inner) => match *inner {
@@ -452,7 +457,7 @@ impl<'a> Rewriter<'a> {
             return Ok((expr, changed));
         };
         if left.column_refs().iter().any(|column| has_column(&subquery.subquery, column)) {
-            // Within the subquery, its name would mean another column.
+            // Inside the subquery, the column's name would resolve to a different column.
             return Ok((self.function(Kind::In { negated: true }, subquery, Some(left.as_ref().clone()))?, true));
         }
         let outer = left.as_ref().clone().transform(|e| {
@@ -470,7 +475,8 @@ impl<'a> Rewriter<'a> {
         Ok((Expr::Exists(Exists { subquery, negated: true }), true))
     }
 
-    /// EXISTS and IN become joins in a filter, if their correlation can be pulled up.
+    /// Returns true if an EXISTS or IN subquery needs the apply function. DataFusion converts it to a join only in a
+    /// filter, and only if its correlation can be pulled up.
     fn must_apply_predicate(&self, subquery: &Subquery) -> Result<bool> {
         if self.place != Place::Filter {
             return Ok(true);
@@ -481,7 +487,8 @@ impl<'a> Rewriter<'a> {
         Ok(!self.is_local(subquery)? || !pulls_up(subquery, true)?)
     }
 
-    /// A scalar subquery without correlation runs once. With it, DataFusion joins what has an aggregate.
+    /// Returns true if a scalar subquery needs the apply function. An uncorrelated subquery runs once. DataFusion
+    /// converts a correlated one to a join only if it has an aggregate.
     fn must_apply_scalar(&self, subquery: &Subquery) -> Result<bool> {
         if subquery.outer_ref_columns.is_empty() {
             return self.is_seen_within(subquery);
@@ -492,13 +499,15 @@ impl<'a> Rewriter<'a> {
         Ok(!pulls_up(subquery, false)?)
     }
 
-    /// Whether a subquery in this one looks at this node's input, of which DataFusion does not tell.
+    /// Returns true if a subquery nested in this one references this node's input. DataFusion does not report such
+    /// references.
     fn is_seen_within(&self, subquery: &Subquery) -> Result<bool> {
         let plan = &subquery.subquery;
         Ok(outer_columns(plan)?.iter().any(|column| self.schema.has_column(column) && !inner_scope(plan, column)))
     }
 
-    /// Whether all that the subquery sees of the outside is this node's input, and no function of this module is in it.
+    /// Returns true if all outer references of the subquery resolve to this node's input, and the subquery contains no
+    /// apply function.
     pub(super) fn is_local(&self, subquery: &Subquery) -> Result<bool> {
         Ok(!occurs(&subquery.subquery)
             && outer_columns(&subquery.subquery)?.iter().all(|column| self.schema.has_column(column)))
@@ -523,7 +532,7 @@ impl<'a> Rewriter<'a> {
                                 args.push(if self.schema.has_column(&column) {
                                     Expr::Column(column.clone())
                                 } else {
-                                    // Of a query further out.
+                                    // The column belongs to a query further out.
                                     Expr::OuterReferenceColumn(field.clone(), column.clone())
                                 });
                                 outer.push((column, name.clone()));
@@ -566,7 +575,7 @@ impl<'a> Rewriter<'a> {
     }
 }
 
-/// The field of an array of a field's values.
+/// Returns the field of an array whose elements have the type of `item`.
 fn array_field(item: &Field) -> FieldRef {
     match atoll_model::SqlType::of_field(item) {
         Some(ty) => Arc::new(atoll_model::SqlType::Array(Box::new(ty)).field("array", true)),
@@ -574,7 +583,7 @@ fn array_field(item: &Field) -> FieldRef {
     }
 }
 
-/// The field of an array of a subquery's rows.
+/// Returns the field of an array of a subquery's rows.
 fn rows_field(schema: &DFSchema) -> FieldRef {
     let field = |(at, field): (usize, &FieldRef)| field.as_ref().clone().with_name(field_name(at)).with_nullable(true);
     let row = DataType::Struct(schema.fields().iter().enumerate().map(field).collect());

@@ -21,7 +21,7 @@ pub(super) fn is_nested(between: &Between) -> bool {
     between.expr.exists(|e| Ok(matches!(e, Expr::Between(_)))).unwrap_or(false)
 }
 
-/// The equivalent call. The operands must already have one type.
+/// Returns the equivalent function call. The operands must already have the same type.
 pub(super) fn as_call(between: Between) -> Expr {
     let function = ScalarUDF::from(BetweenFunction { signature: Signature::any(3, Volatility::Immutable) });
     let call = function.call(vec![*between.expr, *between.low, *between.high]);

@@ -1,6 +1,8 @@
-//! Aggregates over one table, taken apart into a partial aggregate for each fragment and what combines them.
+//! Splits an aggregate over one table into a partial aggregate for each fragment and a final aggregate that combines
+//! them.
 //!
-//! Invariant: between such an aggregate and its table are only operators that work row by row, so a partial result depends on its fragment alone.
+//! Invariant: only row-by-row operators appear between the aggregate and its table, so each partial result depends only
+//! on its fragment.
 
 use super::sites::{asks, combined, partial_of};
 use super::{AtollTable, table_of};
@@ -11,10 +13,10 @@ use datafusion::datasource::{MemTable, provider_as_source};
 use datafusion::logical_expr::{Aggregate, LogicalPlan, LogicalPlanBuilder};
 use std::sync::Arc;
 
-/// An aggregate that can be computed fragment by fragment.
+/// An aggregate that can be computed separately for each fragment.
 pub(crate) struct ByFragment {
     aggregate: Aggregate,
-    /// Its first phase, over the whole table.
+    /// The partial aggregate over the whole table.
     pub(crate) partial: LogicalPlan,
     pub(crate) table: AtollTable,
 }
@@ -31,7 +33,7 @@ fn only_table(plan: &LogicalPlan) -> Option<&AtollTable> {
 }
 
 impl ByFragment {
-    /// Those of an optimized plan.
+    /// Finds all such aggregates in an optimized plan.
     pub(crate) fn all(plan: &LogicalPlan) -> Result<Vec<ByFragment>> {
         let mut found = vec![];
         plan.apply(|node| {
@@ -39,7 +41,7 @@ impl ByFragment {
                 && let Some(table) = only_table(&aggregate.input).filter(|_| !asks(node))
                 && let Some(partial) = partial_of(aggregate)?
             {
-                // Under names of its own: two groups may have the same in different relations.
+                // Rename the columns, because grouping columns from different relations may have the same name.
                 let columns = partial.schema().columns().into_iter().enumerate();
                 let columns = columns.map(|(at, column)| datafusion::logical_expr::col(column).alias(format!("c{at}")));
                 let partial = LogicalPlanBuilder::from(partial).project(columns)?.build()?;
@@ -50,7 +52,7 @@ impl ByFragment {
         Ok(found)
     }
 
-    /// The first phase over one fragment.
+    /// Returns the partial aggregate over one fragment.
     pub(crate) fn of_fragment(&self, at: usize) -> Result<LogicalPlan> {
         let mut table = self.table.clone();
         table.fragments = Some(vec![at]);
@@ -64,7 +66,7 @@ impl ByFragment {
         narrowed.data()
     }
 
-    /// A plan in which the aggregate is made of the partial results of all fragments.
+    /// Replaces the aggregate in `plan` with one that combines the partial results of all fragments.
     pub(crate) fn replace(&self, plan: LogicalPlan, partials: Vec<RecordBatch>) -> Result<LogicalPlan> {
         let schema = partials.first().map_or_else(|| self.partial.schema().inner().clone(), RecordBatch::schema);
         let rows = provider_as_source(Arc::new(MemTable::try_new(schema, vec![partials])?));

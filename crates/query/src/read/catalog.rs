@@ -1,6 +1,7 @@
-//! Names of the schema `public`: tables, declared fragments, views, sequences.
+//! Name resolution for schema `public`: tables, declared fragments, views and sequences.
 //!
-//! Invariant: a provider stands for one catalog, so what it resolves never changes; another catalog has another provider.
+//! Invariant: a provider is tied to one catalog version, so it always resolves a name in the same way. Each version has
+//! its own provider.
 
 use super::error::map_error;
 use super::table::AtollTable;
@@ -18,22 +19,22 @@ use datafusion::sql::parser::Statement as PlannedStatement;
 use std::fmt;
 use std::sync::Arc;
 
-/// Name of the one database.
+/// Name of the only database.
 pub(crate) const DATABASE: &str = "atoll";
 /// Name of the schema of user tables.
 pub(crate) const PUBLIC: &str = "public";
-/// Views within views, at most.
+/// Maximum nesting depth of views.
 const MAX_VIEW_DEPTH: usize = 32;
 
-/// The schema `public` of one catalog.
+/// The DataFusion provider for schema `public` of one catalog version.
 pub(crate) struct AtollSchemaProvider {
     catalog: Arc<Catalog>,
     show_hidden: bool,
-    /// Functions and rules with which views are planned: a state without any catalog.
+    /// A session state without a catalog, which supplies the functions and rules for planning views.
     template: Arc<SessionState>,
-    /// The other schemas, for views that read them.
+    /// The other schemas, which views may read.
     others: Arc<[(String, Arc<dyn SchemaProvider>)]>,
-    /// A name that means these rows.
+    /// A relation name that resolves to the given rows instead of the catalog entry.
     rows: Option<(String, Arc<dyn TableProvider>)>,
     depth: usize,
 }
@@ -45,7 +46,7 @@ impl fmt::Debug for AtollSchemaProvider {
 }
 
 impl AtollSchemaProvider {
-    /// The provider of a catalog.
+    /// Creates a provider for `catalog`.
     pub(crate) fn new(
         catalog: Arc<Catalog>,
         show_hidden: bool,
@@ -55,7 +56,7 @@ impl AtollSchemaProvider {
         AtollSchemaProvider { catalog, show_hidden, template, others, rows: None, depth: 0 }
     }
 
-    /// `pg_catalog`, which an unqualified name means before `public`, as in PostgreSQL.
+    /// Returns `pg_catalog`. As in PostgreSQL, it is searched before `public` for unqualified names.
     fn system(&self) -> Option<&Arc<dyn SchemaProvider>> {
         self.others.iter().find(|(name, _)| name == "pg_catalog").map(|(_, schema)| schema)
     }
@@ -98,10 +99,11 @@ impl AtollSchemaProvider {
     }
 }
 
-/// A state in which a relation's name means these rows; in the views that it reads, it means the relation.
+/// Returns a session state in which `name` resolves to `rows`. Inside views, the name still resolves to the original
+/// relation.
 ///
 /// # Errors
-/// `Internal` for a state that was not made by [`with_public`].
+/// `Internal` if the state was not created by [`with_public`].
 pub(crate) fn with_rows(
     state: &SessionState,
     name: &str,
@@ -109,7 +111,7 @@ pub(crate) fn with_rows(
 ) -> atoll_model::Result<SessionState> {
     let schema = state.catalog_list().catalog(DATABASE).and_then(|database| database.schema(PUBLIC));
     let public = schema.as_ref().and_then(|schema| schema.downcast_ref::<AtollSchemaProvider>());
-    let public = public.ok_or_else(|| Error::internal("a planner state without a catalog"))?;
+    let public = public.ok_or_else(|| Error::internal("planner state has no catalog"))?;
     let with_rows = AtollSchemaProvider {
         catalog: public.catalog.clone(),
         show_hidden: public.show_hidden,
@@ -121,20 +123,20 @@ pub(crate) fn with_rows(
     with_public(state, Arc::new(with_rows), &public.others).map_err(map_error)
 }
 
-/// The catalog over which a state plans.
+/// Returns the catalog that a session state plans against.
 ///
 /// # Errors
-/// `Internal` for a state that was not made by [`with_public`].
+/// `Internal` if the state was not created by [`with_public`].
 pub(crate) fn of_state(state: &SessionState) -> atoll_model::Result<Arc<Catalog>> {
     let public = state.catalog_list().catalog(DATABASE).and_then(|database| database.schema(PUBLIC));
     public
         .as_ref()
         .and_then(|schema| schema.downcast_ref::<AtollSchemaProvider>())
         .map(|schema| schema.catalog.clone())
-        .ok_or_else(|| Error::internal("a planner state without a catalog"))
+        .ok_or_else(|| Error::internal("planner state has no catalog"))
 }
 
-/// A state whose schema `public` is this one.
+/// Returns a copy of `template` that uses the given provider for schema `public`.
 pub(crate) fn with_public(
     template: &SessionState,
     public: Arc<dyn SchemaProvider>,

@@ -1,7 +1,7 @@
-//! A bound on the size of a logical plan, checked before anything else walks it.
+//! Limits the size of a logical plan. The check runs before any other traversal of the plan.
 //!
-//! A WITH query or a view is copied to each place that reads it, and a filter that is pushed through a projection gets
-//! a copy of each column's expression. Both grow exponentially when they are stacked.
+//! A WITH query or view is copied to each place that references it. A filter that is pushed through a projection gets a
+//! copy of each column's expression. Both grow exponentially when nested.
 //!
 //! Invariant: the check visits at most [`MAX_NODES`] nodes, however large the expanded plan is.
 
@@ -11,16 +11,16 @@ use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
-/// Most nodes of a plan with its subqueries.
+/// Maximum number of nodes in a plan, including its subqueries.
 const MAX_NODES: usize = 50_000;
 
-/// Most expression nodes that pushing one condition down may add to it.
+/// Maximum number of expression nodes that pushdown may add to one condition.
 const MAX_INLINED: usize = 1_000_000;
 
-/// Checks a plan that is not optimized yet.
+/// Checks the size of an unoptimized plan.
 ///
 /// # Errors
-/// 54000.
+/// `ProgramLimit` (SQLSTATE 54000) if the plan is too large.
 pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
     column_sizes(plan, &mut 0).map(drop)
 }
@@ -30,7 +30,8 @@ fn too_complex(detail: String) -> DataFusionError {
     external(error.hint("Store intermediate results in a table."))
 }
 
-/// For each output column, the expression nodes that a pushed-down reference to it gains. Missing entries are zero.
+/// Returns, for each output column, how many expression nodes a reference to it gains when pushed down. Missing entries
+/// are zero.
 fn column_sizes(plan: &LogicalPlan, nodes: &mut usize) -> Result<Vec<usize>> {
     *nodes += 1;
     if *nodes > MAX_NODES {
@@ -43,7 +44,7 @@ fn column_sizes(plan: &LogicalPlan, nodes: &mut usize) -> Result<Vec<usize>> {
         sizes.resize(input.schema().fields().len(), 0);
         inputs.push((input.schema(), sizes));
     }
-    // An expression's own nodes, and those that its columns add.
+    // Counts an expression's own nodes, and the nodes that inlining its columns would add.
     let measure = |expr: &Expr| -> Result<(usize, usize)> {
         let (mut own, mut inlined) = (0, 0usize);
         expr.apply(|e| {

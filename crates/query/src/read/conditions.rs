@@ -1,9 +1,11 @@
-//! Conditions of joins that run subqueries.
+//! Moves join conditions that run subqueries into a filter above the join.
 //!
-//! The optimizer moves conditions into the joins below them. A join computes its condition at once for pairs of rows, and cannot wait for a subquery that is run for each of them
-//! (`apply.rs`); a filter can. So such conditions leave inner joins again, as the last step of each pass.
+//! The optimizer pushes conditions down into joins. A join evaluates its condition synchronously, so it cannot wait for
+//! a per-row subquery (`apply.rs`), but a filter can. The last step of each optimizer pass therefore pulls such
+//! conditions back out of inner joins.
 //!
-//! Invariant: a filter above an inner join means what the join's condition does. That of an outer join has to stay, and is refused when it runs.
+//! Invariant: a filter above an inner join is equivalent to a join condition. The condition of an outer join cannot be
+//! moved, and is rejected at execution time.
 
 use super::apply::is_apply;
 use datafusion::common::Result;
@@ -14,7 +16,7 @@ use datafusion::optimizer::optimizer::ApplyOrder;
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
 
-/// The rule.
+/// The optimizer rule that pulls subquery conditions out of inner joins.
 #[derive(Debug)]
 pub(super) struct SubqueriesAboveJoins;
 
@@ -38,7 +40,7 @@ impl OptimizerRule for SubqueriesAboveJoins {
     }
 }
 
-/// An inner join without those of its conditions that belong above it, and these.
+/// Removes the conditions that match `belongs_above` from an inner join. Returns the join and the removed conditions.
 pub(super) fn without(mut join: Join, belongs_above: impl Fn(&Expr) -> bool) -> (Join, Option<Expr>) {
     if join.join_type != JoinType::Inner || !join.filter.as_ref().is_some_and(&belongs_above) {
         return (join, None);

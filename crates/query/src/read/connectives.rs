@@ -15,7 +15,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 /// Returns the plan with the order of AND and OR hidden, or `None` if the plan needs no change.
 ///
 /// # Errors
-/// Those of rebuilding a plan.
+/// Fails if the plan cannot be rebuilt.
 pub(super) fn hide_order(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     let mut found = false;
     plan.apply_with_subqueries(|node| {

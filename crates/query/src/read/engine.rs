@@ -1,6 +1,6 @@
-//! The engine: planner states, optimization, execution.
+//! The query engine: session states for planning, optimization and execution.
 //!
-//! Invariant: every plan that runs was localized for the transaction it runs in.
+//! Invariant: every executed plan was localized for the transaction that it runs in.
 
 use super::apply::{self, Running, RunningQuery};
 use super::catalog::{self, AtollSchemaProvider};
@@ -23,14 +23,14 @@ use datafusion::physical_plan::ExecutionPlan;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Lets a state's functions see something, whether planning or execution calls them.
+/// Adds a config extension to `state`, so that functions can read it during both planning and execution.
 fn carry<T: ConfigExtension>(state: &mut SessionState, carried: T) {
     state.config_mut().options_mut().extensions.insert(carried);
     let options = state.config_options().clone();
     state.execution_props_mut().mark_start_execution(options);
 }
 
-/// From bound plans to rows.
+/// The query engine, which optimizes and executes bound plans.
 #[derive(Clone)]
 pub(crate) struct Engine {
     cluster: Arc<dyn Cluster>,
@@ -38,15 +38,15 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// An engine over a node.
+    /// Creates an engine for a node.
     pub(crate) fn new(cluster: Arc<dyn Cluster>, workspace: Workspace) -> Self {
         Engine { cluster, workspace }
     }
 
-    /// A planner state over a catalog.
+    /// Creates a session state for planning against `catalog`.
     ///
     /// # Errors
-    /// `Internal` when functions cannot be registered.
+    /// `Internal` if functions cannot be registered.
     pub(crate) fn session_state(
         &self,
         catalog: &Arc<Catalog>,
@@ -63,22 +63,23 @@ impl Engine {
         catalog::with_public(&template, Arc::new(public), &others).map_err(map_error)
     }
 
-    /// The same planner state, whose functions see a session.
+    /// Returns a copy of `state` whose functions can access the session.
     pub(crate) fn running(&self, state: &SessionState, access: Arc<dyn SessionAccess>) -> SessionState {
         let mut state = state.clone();
         carry(&mut state, SessionHooks(Some(access)));
         state
     }
 
-    /// Optimizes a plan; its parameters may be open.
+    /// Optimizes a plan. Its parameters may be unbound.
     ///
     /// # Errors
-    /// Those of type checks.
+    /// Fails if type checking fails.
     pub(crate) fn optimize(&self, state: &SessionState, plan: &LogicalPlan) -> Result<LogicalPlan> {
         state.optimize(plan).map_err(map_error)
     }
 
-    /// The state in which a plan runs: subqueries that it runs row by row find the transaction there.
+    /// Returns the state in which to execute `plan`. If the plan has per-row subqueries, the state carries the
+    /// transaction for them.
     pub(super) fn with_subqueries<'s>(
         &self,
         state: &'s SessionState,
@@ -99,36 +100,36 @@ impl Engine {
     /// Localizes an optimized plan.
     ///
     /// # Errors
-    /// Those of rebuilding a plan.
+    /// Fails if the plan cannot be rebuilt.
     pub(super) fn localize(&self, plan: LogicalPlan, txn: &Arc<dyn Transaction>) -> Result<Localized> {
         localize::localize(plan, &self.cluster, txn).map_err(map_error)
     }
 
-    /// The physical plan of a localized plan.
+    /// Creates the physical plan for a localized plan.
     ///
     /// # Errors
-    /// `NotSupported` for what DataFusion cannot run.
+    /// `NotSupported` if DataFusion cannot execute the plan.
     pub(super) async fn physical(&self, state: &SessionState, localized: &Localized) -> Result<Arc<dyn ExecutionPlan>> {
         match (self.workspace.physical(state, &localized.plan).await, &localized.whole) {
-            // Orders over a union have limits in DataFusion: of two sort keys that are equal in every branch, it loses one and then
-            // finds its own plan unsorted.
+            // Fall back to the plan without pushdown. DataFusion mishandles some orderings over a union: it drops one
+            // of two sort keys that are equal in every branch, and then rejects its own plan as unsorted.
             (Err(error), Some(whole)) => {
-                tracing::debug!(%error, "what sites could do of a plan is done here");
+                tracing::debug!(%error, "could not plan query with pushdown to sites, planning without it");
                 self.workspace.physical(state, whole).await
             }
             (planned, _) => planned,
         }
     }
 
-    /// As [`Workspace::start`].
+    /// Starts executing a physical plan. See [`Workspace::start`].
     pub(super) fn start(&self, state: &SessionState, plan: Arc<dyn ExecutionPlan>) -> Result<(SchemaRef, BatchStream)> {
         self.workspace.start(state, plan)
     }
 
-    /// Runs an optimized plan, its parameters replaced, in a transaction.
+    /// Executes an optimized plan in a transaction. Its parameters must already be bound.
     ///
     /// # Errors
-    /// Those of planning; those of execution come with the stream.
+    /// Returns planning errors. Execution errors are returned through the stream.
     pub(crate) async fn execute(
         &self,
         state: &SessionState,

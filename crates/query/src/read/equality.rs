@@ -1,9 +1,10 @@
-//! Values that are equal though they are carried in several ways: `interval '1 day'` and `'24:00'`, `'1'::jsonb` and `'1.0'`.
+//! Equality for types whose equal values can have different representations, such as `interval '1 day'` and `'24:00'`,
+//! or `'1'::jsonb` and `'1.0'`.
 //!
-//! Operators compare such values by their keys as it is. This rule does the same where a plan compares values without an operator: in groups, DISTINCT, joins by
-//! columns, and IN.
+//! Operators already compare such values by a normalized key. This rule does the same where a plan compares values
+//! without an operator: in GROUP BY, DISTINCT, joins on columns, and IN.
 //!
-//! Invariant: what a query gives is one of the values, never its key.
+//! Invariant: a query returns one of the original values, never its key.
 
 use super::error::external;
 use crate::expressions;
@@ -19,7 +20,7 @@ use datafusion::logical_expr::{Aggregate, Distinct, DistinctOn, Expr, Join, Logi
 use datafusion::optimizer::AnalyzerRule;
 use std::sync::Arc;
 
-/// The rule.
+/// The analyzer rule that rewrites implicit comparisons to use keys.
 #[derive(Debug)]
 pub(super) struct EqualByKey;
 
@@ -56,7 +57,7 @@ impl AnalyzerRule for EqualByKey {
 }
 
 fn has_key(ty: Option<SqlType>) -> bool {
-    // Equal addresses are carried alike.
+    // Equal network addresses have the same representation, so they need no key.
     matches!(ty, Some(SqlType::Interval | SqlType::Jsonb))
 }
 
@@ -64,7 +65,8 @@ fn keyed(e: &Expr, schema: &DFSchema) -> Option<Expr> {
     sql_type(e, schema).filter(|ty| has_key(Some(ty.clone()))).map(|ty| compared(e.clone(), &ty))
 }
 
-/// IN and ANY with a subquery, and count(DISTINCT …). `< ANY (array)` is planned as a comparison with the array's greatest value, which would be found by what carries them.
+/// Rewrites IN and ANY with a subquery, and `count(DISTINCT …)`, to compare keys. Rejects `< ANY (array)` and similar:
+/// they are planned with the array's minimum or maximum, which would be chosen by representation instead of by value.
 fn within(e: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     match e {
         Expr::InSubquery(InSubquery { expr, subquery, negated }) => Ok(match keyed(&expr, schema) {
@@ -93,7 +95,7 @@ fn within(e: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         Expr::ScalarFunction(call) if matches!(call.name(), "array_max" | "array_min") => {
             match call.args.first().and_then(|array| sql_type(array, schema)) {
                 Some(SqlType::Array(item)) if has_key(Some(*item.clone())) => Err(external(Error::unsupported(
-                    format!("values of type {item} are compared with an array by = ANY and <> ALL alone"),
+                    format!("only = ANY and <> ALL are supported for arrays of type {item}"),
                 ))),
                 _ => Ok(Transformed::no(Expr::ScalarFunction(call))),
             }
@@ -102,7 +104,7 @@ fn within(e: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     }
 }
 
-/// A subquery of one column, as the keys of its values, which are compared with one of type `ty`.
+/// Rewrites a single-column subquery to return the keys of its values, for comparison with a value of type `ty`.
 fn keys_of(subquery: Subquery, ty: Option<SqlType>) -> Result<Subquery> {
     let plan = subquery.subquery.clone();
     let columns = plan.schema().columns().into_iter().map(Expr::Column);
@@ -111,7 +113,7 @@ fn keys_of(subquery: Subquery, ty: Option<SqlType>) -> Result<Subquery> {
     Ok(Subquery { subquery: Arc::new(keys), ..subquery })
 }
 
-/// Groups by keys, of which each gives the first of its values.
+/// Rewrites an aggregate to group by keys. Each group returns its first original value.
 fn groups(aggregate: Aggregate) -> Result<Transformed<LogicalPlan>> {
     let input = origins::inputs(&LogicalPlan::Aggregate(aggregate.clone()))?;
     if let [Expr::GroupingSet(sets)] = aggregate.group_expr.as_slice() {
@@ -162,7 +164,7 @@ fn distinct_on(on: DistinctOn) -> Result<Transformed<LogicalPlan>> {
         return Ok(Transformed::no(LogicalPlan::Distinct(Distinct::On(on))));
     }
     let on_expr = on.on_expr.into_iter().zip(keys).map(|(e, key)| key.unwrap_or(e)).collect();
-    // It has to begin with the same.
+    // ORDER BY must begin with the DISTINCT ON expressions.
     let by_key = |sort: Sort| Sort { expr: keyed(&sort.expr, &schema).unwrap_or(sort.expr), ..sort };
     let sort_expr = on.sort_expr.map(|all| all.into_iter().map(by_key).collect());
     Ok(Transformed::yes(LogicalPlan::Distinct(Distinct::On(DistinctOn { on_expr, sort_expr, ..on }))))

@@ -1,7 +1,8 @@
-//! Errors of DataFusion and Arrow as Atoll's, with PostgreSQL's SQLSTATEs.
+//! Converts DataFusion and Arrow errors to Atoll errors with PostgreSQL's SQLSTATEs.
 //!
-//! Invariant: an [`Error`] that went into DataFusion (from a site, a function, a rule) comes out unchanged. What DataFusion says
-//! only in words is told apart by those words; the tests at the end fail when a new version words them differently.
+//! Invariant: an [`Error`] that enters DataFusion (from a site, function or rule) comes out unchanged. Errors that
+//! DataFusion reports only as text are classified by their message. Tests fail if a new DataFusion version changes the
+//! wording.
 
 use crate::pg::rewrite::names::shown;
 use atoll_model::{Error, ErrorKind};
@@ -9,19 +10,19 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::common::{DataFusionError, SchemaError};
 use datafusion::sql::sqlparser::parser::ParserError;
 
-/// Carries one of Atoll's errors through DataFusion.
+/// Wraps an Atoll error so that it passes through DataFusion.
 pub(crate) fn external(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// The error as the user sees it.
+/// Converts a DataFusion error to the error reported to the client.
 pub(crate) fn map_error(error: DataFusionError) -> Error {
     match error {
         DataFusionError::Context(_, inner) | DataFusionError::Diagnostic(_, inner) => map_error(*inner),
         DataFusionError::Shared(inner) => map_shared(&inner),
         DataFusionError::Collection(errors) => match errors.into_iter().next() {
             Some(first) => map_error(first),
-            None => Error::internal("an empty collection of errors"),
+            None => Error::internal("DataFusion returned an empty error collection"),
         },
         DataFusionError::External(inner) => match inner.downcast::<Error>() {
             Ok(ours) => *ours,
@@ -36,13 +37,13 @@ pub(crate) fn map_error(error: DataFusionError) -> Error {
         DataFusionError::ArrowError(inner, _) => map_arrow(*inner),
         DataFusionError::SQL(inner, _) => match *inner {
             ParserError::RecursionLimitExceeded => {
-                Error::new(ErrorKind::ProgramLimit, "the statement is nested too deeply")
+                Error::new(ErrorKind::ProgramLimit, "statement is nested too deeply")
             }
             ParserError::TokenizerError(m) | ParserError::ParserError(m) => Error::new(ErrorKind::Syntax, m),
         },
         DataFusionError::SchemaError(inner, _) => map_schema(&inner),
         DataFusionError::ResourcesExhausted(m) => Error::new(ErrorKind::OutOfMemory, first_line(&m).to_owned())
-            .hint("Raise the memory limit of queries, or let the query read less."),
+            .hint("Increase the query memory limit, or reduce the amount of data that the query reads."),
         DataFusionError::NotImplemented(m) | DataFusionError::Plan(m)
             if m.starts_with("Unsupported LIMIT") || m.starts_with("Unsupported OFFSET") =>
         {
@@ -52,7 +53,7 @@ pub(crate) fn map_error(error: DataFusionError) -> Error {
         DataFusionError::IoError(e) => Error::new(ErrorKind::Io, e.to_string()),
         DataFusionError::Plan(m) if m.contains("field metadata differs") => Error::new(
             ErrorKind::DatatypeMismatch,
-            "a column of a recursive query has one type in its non-recursive term and another overall",
+            "recursive query column has different types in non-recursive term and overall",
         )
         .hint("Cast the output of the non-recursive term to the correct type."),
         DataFusionError::Plan(m) => from_words_or(&m, ErrorKind::Syntax),
@@ -62,7 +63,7 @@ pub(crate) fn map_error(error: DataFusionError) -> Error {
     }
 }
 
-/// An error that several consumers of one stream were handed.
+/// Converts an error that is shared by several consumers of one stream.
 fn map_shared(error: &DataFusionError) -> Error {
     match error.find_root() {
         DataFusionError::External(inner) => match inner.downcast_ref::<Error>() {
@@ -83,17 +84,17 @@ fn map_schema(error: &SchemaError) -> Error {
             Error::new(ErrorKind::AmbiguousColumn, format!("column reference \"{}\" is ambiguous", field.name))
         }
         SchemaError::DuplicateQualifiedField { name, .. } | SchemaError::DuplicateUnqualifiedField { name } => {
-            Error::new(ErrorKind::AmbiguousColumn, format!("column name \"{name}\" is given more than once"))
-                .hint("Give each column a name of its own with AS.")
+            Error::new(ErrorKind::AmbiguousColumn, format!("column name \"{name}\" specified more than once"))
+                .hint("Use AS to give each column a unique name.")
         }
         SchemaError::FieldNotFound { field, valid_fields } => {
-            // Names that the planner has made for subqueries.
+            // Aliases that the planner generates for subqueries.
             let made = |name: &str| name == "the values" || name.starts_with("__correlated_sq");
             if field.relation.as_ref().is_some_and(|r| made(r.table())) || field.name.contains("outer_ref(") {
-                return Error::unsupported("this correlated subquery with IN, ANY or ALL is not supported")
-                    .hint("Use EXISTS, or a join.");
+                return Error::unsupported("this form of correlated subquery with IN, ANY or ALL is not supported")
+                    .hint("Use EXISTS or a join instead.");
             }
-            // Another use of a name that several columns share.
+            // The name is shared by several columns, which were renamed internally.
             if valid_fields.iter().filter(|v| v.name != field.name && shown(&v.name) == field.name).count() > 1 {
                 return Error::new(
                     ErrorKind::AmbiguousColumn,
@@ -104,7 +105,7 @@ fn map_schema(error: &SchemaError) -> Error {
                 Some(relation) => format!("column {}.{} does not exist", relation.table(), field.name),
                 None => format!("column \"{}\" does not exist", field.name),
             };
-            // PostgreSQL tells a missing FROM entry from a missing column.
+            // PostgreSQL distinguishes a missing FROM entry from a missing column.
             if let Some(relation) = &field.relation
                 && !valid_fields.iter().any(|v| v.relation.as_ref().is_some_and(|r| r.table() == relation.table()))
             {
@@ -131,7 +132,7 @@ fn map_schema(error: &SchemaError) -> Error {
     }
 }
 
-/// Edit distance, for suggestions.
+/// Returns the edit distance between two strings. Used to suggest column names.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -173,7 +174,7 @@ fn from_arrow(error: &ArrowError) -> Error {
     }
 }
 
-/// PostgreSQL's sentence for an overflow, with the type where Arrow's message tells it.
+/// Returns PostgreSQL's overflow message, including the type if Arrow's message names it.
 fn out_of_range(message: &str) -> String {
     let name = [("Int16", "smallint"), ("Int32", "integer"), ("Int64", "bigint")];
     match name.iter().find(|(arrow, _)| message.contains(arrow)) {
@@ -182,7 +183,7 @@ fn out_of_range(message: &str) -> String {
     }
 }
 
-/// A string that is no number, or too large a one.
+/// Converts Arrow's error for a string that is not a valid number or is out of range.
 fn unreadable_number(message: &str) -> Option<Error> {
     let (value, arrow) = message.strip_prefix("Cannot cast string '")?.rsplit_once("' to value of ")?;
     let (sql, integer) = match arrow.strip_suffix(" type")? {
@@ -201,7 +202,7 @@ fn unreadable_number(message: &str) -> Option<Error> {
     Some(Error::new(ErrorKind::InvalidText, format!("invalid input syntax for type {sql}: \"{value}\"")))
 }
 
-/// A string that is no date, or no boolean.
+/// Converts Arrow's error for a string that is not a valid date or boolean.
 fn unreadable_other(message: &str) -> Option<Error> {
     if let Some(value) = between(message, "Cannot cast value '", "' to value of Boolean type") {
         let text = format!("invalid input syntax for type boolean: \"{value}\"");
@@ -221,7 +222,7 @@ fn from_words(message: &str) -> Error {
     from_words_or(message, ErrorKind::Internal)
 }
 
-/// Tells by its words what an error is about.
+/// Classifies an error by its message text. Uses `otherwise` if no pattern matches.
 fn from_words_or(message: &str, otherwise: ErrorKind) -> Error {
     let unmarked = crate::pg::rewrite::names::without_marks(message);
     let text = first_line(&unmarked);
@@ -241,19 +242,19 @@ fn from_words_or(message: &str, otherwise: ErrorKind) -> Error {
         return error;
     }
     if has(&["does not support logical expression outerreferencecolumn"]) {
-        return Error::unsupported("LATERAL that looks at the tables beside it is not supported in this form")
-            .hint("Write a join, or a subquery in the select list: unnest() can stand there as well.");
+        return Error::unsupported("this form of LATERAL reference is not supported")
+            .hint("Use a join, or a subquery in the select list. unnest() can also be used in the select list.");
     }
     if has(&["async functions should not be called directly", "accessing outer reference columns is not allowed"]) {
-        return Error::unsupported("a subquery that looks at the tables around it is not supported in this place")
-            .hint("Write a join, or move it out of the condition of an outer join.");
+        return Error::unsupported("correlated subqueries are not supported in this context")
+            .hint("Use a join, or move the subquery out of the outer join's condition.");
     }
     if has(&["projections require unique expression names"]) {
-        return Error::unsupported("the same columns twice, by two wildcards, are not supported")
-            .hint("Name them, each with a name of its own (AS).");
+        return Error::unsupported("selecting the same columns through two wildcards is not supported")
+            .hint("List the columns explicitly, and use AS to give each a unique name.");
     }
     if has(&["cannot access field at argument"]) {
-        return Error::unsupported("a column of a subquery that has the name of a table around it")
+        return Error::unsupported("subquery column with the same name as an outer table is not supported")
             .hint("Give the outer table an alias.");
     }
     if has(&["divide by zero", "division by zero"]) {
@@ -339,7 +340,7 @@ fn from_words_or(message: &str, otherwise: ErrorKind) -> Error {
     Error::new(otherwise, text.to_owned())
 }
 
-/// What stands where it must not: aggregates, windows, positions.
+/// Converts errors about misplaced aggregates, window functions and ORDER BY positions, and about invalid arguments.
 fn misplaced(text: &str, lower: &str) -> Option<Error> {
     let has = |word: &str| lower.contains(word);
     Some(if has("aggregate function calls cannot be nested") {
@@ -369,15 +370,15 @@ fn misplaced(text: &str, lower: &str) -> Option<Error> {
             "SELECT DISTINCT ON expressions must match initial ORDER BY expressions",
         )
     } else if has("cannot infer common string type for string concat") {
-        Error::new(ErrorKind::UndefinedFunction, "operator does not exist: these types || each other")
+        Error::new(ErrorKind::UndefinedFunction, "operator || does not exist for the given argument types")
             .hint("No operator matches the given argument types. You might need to add explicit type casts.")
     } else if has("non-boolean predicate") || has("requires a boolean expression") || has("logical boolean operation") {
-        Error::new(ErrorKind::DatatypeMismatch, format!("an argument must be type boolean: {text}"))
+        Error::new(ErrorKind::DatatypeMismatch, format!("argument must be type boolean: {text}"))
     } else if has("step cannot be zero") {
         Error::new(ErrorKind::InvalidParameterValue, "step size cannot equal zero")
     } else if has("the values.") || has("\"the values\"") {
-        Error::unsupported("this correlated subquery with IN, ANY or ALL is not supported")
-            .hint("Use EXISTS, or a join.")
+        Error::unsupported("this form of correlated subquery with IN, ANY or ALL is not supported")
+            .hint("Use EXISTS or a join instead.")
     } else if has("square root of a negative number") {
         Error::new(ErrorKind::InvalidPower, "cannot take square root of a negative number")
     } else if has("invalid unicode scalar value") || has("field position must not be zero") || has("step can't be 0") {

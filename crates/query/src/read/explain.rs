@@ -1,6 +1,6 @@
-//! EXPLAIN: what a statement does, where, and (with ANALYZE) what it cost.
+//! EXPLAIN: shows a statement's plan, the sites that it reads and, with ANALYZE, its execution statistics.
 //!
-//! Invariant: the text without ANALYZE depends on the plan alone, so tests can compare it.
+//! Invariant: without ANALYZE the text depends only on the plan, so tests can compare it.
 
 use super::engine::Engine;
 use super::localize::Reduction;
@@ -22,25 +22,25 @@ use std::time::{Duration, Instant};
 /// The options of EXPLAIN.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExplainOptions {
-    /// Run it and measure.
+    /// Execute the statement and report actual statistics.
     pub(crate) analyze: bool,
-    /// Also the logical plan.
+    /// Also show the logical plan.
     pub(crate) verbose: bool,
-    /// Estimated rows.
+    /// Show estimated row counts.
     pub(crate) costs: bool,
-    /// Times, with ANALYZE.
+    /// Show timings with ANALYZE.
     pub(crate) timing: bool,
-    /// Totals at the end.
+    /// Show totals after the plan.
     pub(crate) summary: bool,
-    /// As JSON.
+    /// Use JSON output.
     pub(crate) json: bool,
 }
 
 impl ExplainOptions {
-    /// Reads both forms: `EXPLAIN ANALYZE VERBOSE …` and `EXPLAIN (ANALYZE, FORMAT JSON, …)`.
+    /// Parses both forms: `EXPLAIN ANALYZE VERBOSE …` and `EXPLAIN (ANALYZE, FORMAT JSON, …)`.
     ///
     /// # Errors
-    /// `Syntax` for an unknown option, `InvalidParameterValue` for a bad value.
+    /// `Syntax` for an unknown option, `InvalidParameterValue` for an invalid value.
     pub(crate) fn parse(
         analyze: bool,
         verbose: bool,
@@ -57,8 +57,8 @@ impl ExplainOptions {
                 out.json = true;
                 Ok(())
             }
-            other => Err(Error::unsupported(format!("EXPLAIN in the format {other} is not supported"))
-                .hint("FORMAT TEXT and FORMAT JSON are there.")),
+            other => Err(Error::unsupported(format!("EXPLAIN format \"{other}\" is not supported"))
+                .hint("Use FORMAT TEXT or FORMAT JSON.")),
         };
         if let Some(AnalyzeFormatKind::Keyword(f) | AnalyzeFormatKind::Assignment(f)) = format {
             set_format(&f.to_string(), &mut out)?;
@@ -86,7 +86,7 @@ impl ExplainOptions {
                 "costs" => out.costs = on,
                 "timing" => out.timing = on,
                 "summary" => out.summary = on,
-                // Nothing to show for these; PostgreSQL's tools give them.
+                // Accepted and ignored, because PostgreSQL tools send these options.
                 "buffers" | "wal" | "settings" | "generic_plan" => {}
                 other => return Err(Error::new(ErrorKind::Syntax, format!("unrecognized EXPLAIN option \"{other}\""))),
             }
@@ -95,10 +95,10 @@ impl ExplainOptions {
     }
 }
 
-/// What is read at one site.
+/// The reads that a plan performs at one site.
 #[derive(Default)]
 struct AtSite {
-    /// The statements that it is sent.
+    /// The statements sent to the site.
     statements: Vec<String>,
     fragments: Vec<String>,
     rows: usize,
@@ -106,10 +106,10 @@ struct AtSite {
 }
 
 impl Engine {
-    /// Explains a plan as bound (not yet optimized).
+    /// Explains a bound, unoptimized plan.
     ///
     /// # Errors
-    /// Those of planning; with ANALYZE those of execution.
+    /// Returns planning errors and, with ANALYZE, execution errors.
     pub(crate) async fn explain(
         &self,
         state: &SessionState,
@@ -313,12 +313,12 @@ impl Report<'_> {
     }
 }
 
-/// A node that does something.
+/// Skips `InputExec` wrappers, which EXPLAIN does not show.
 fn shown(plan: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionPlan> {
     plan.downcast_ref::<InputExec>().map_or(plan, |node| shown(node.input()))
 }
 
-/// Where a join is done.
+/// Describes how a hash join is distributed.
 fn place(plan: &Arc<dyn ExecutionPlan>) -> Option<&'static str> {
     use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
     match plan.downcast_ref::<HashJoinExec>()?.mode {

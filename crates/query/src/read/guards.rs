@@ -1,10 +1,11 @@
-//! Conditions that protect what stands behind them: `CASE WHEN x <> 0 THEN 1 / x = 1 ELSE false END`.
+//! Preserves conditions that guard an expression, as in `CASE WHEN x <> 0 THEN 1 / x = 1 ELSE false END`.
 //!
-//! The optimizer turns a CASE of truth values into AND and OR, which compute both of their sides for all rows. Where a branch can fail, the CASE is
-//! written as one that compares (`CASE true WHEN x <> 0 THEN …`), which the optimizer leaves as it is, and which computes each
-//! branch for its own rows alone. So is COALESCE of truth values, which the optimizer takes for a CASE.
+//! The optimizer rewrites a boolean CASE to AND and OR, which evaluate both operands for all rows. If a branch can
+//! fail, this rule converts the searched CASE to a simple one (`CASE true WHEN x <> 0 THEN …`). The optimizer leaves
+//! that form unchanged, and each branch is evaluated only for its own rows. Boolean COALESCE is converted too, because
+//! the optimizer treats it as a CASE.
 //!
-//! Invariant: the two forms mean the same, as `true = condition` is true exactly where the condition is.
+//! Invariant: the two forms are equivalent, because `true = condition` is true exactly when the condition is true.
 
 use super::between;
 use crate::expressions;
@@ -16,7 +17,7 @@ use datafusion::logical_expr::expr::{Case, ScalarFunction};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, lit};
 use datafusion::optimizer::AnalyzerRule;
 
-/// The rule.
+/// The analyzer rule that keeps fallible branches behind their conditions.
 #[derive(Debug)]
 pub(crate) struct GuardedBranches;
 
@@ -57,7 +58,7 @@ fn guard(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
             compares(args.into_iter().map(|arg| (Box::new(arg.clone().is_not_null()), Box::new(arg))).collect(), last)
         }
         Expr::Between(range) if between::is_nested(&range) => Transformed::yes(between::as_call(range)),
-        // An aggregate's argument is computed before its FILTER is asked.
+        // An aggregate's arguments are evaluated before its FILTER clause.
         Expr::AggregateFunction(mut call) if call.params.args.iter().any(can_fail) => match &call.params.filter {
             Some(filter) => {
                 guard_arguments(&mut call.params.args, filter);
@@ -76,7 +77,7 @@ fn guard(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     })
 }
 
-/// Arguments that are computed for the rows of a condition alone.
+/// Wraps fallible arguments so that they are evaluated only for rows that satisfy `condition`.
 fn guard_arguments(args: &mut [Expr], condition: &Expr) {
     for arg in args.iter_mut().filter(|arg| can_fail(arg)) {
         let when = vec![(Box::new(condition.clone()), Box::new(std::mem::take(arg)))];
@@ -84,7 +85,7 @@ fn guard_arguments(args: &mut [Expr], condition: &Expr) {
     }
 }
 
-/// Whether an expression may fail for some row. What is not known not to, may.
+/// Returns true if the expression may fail for some row. Any expression not known to be safe is assumed to be fallible.
 fn can_fail(expr: &Expr) -> bool {
     match expr {
         Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::Literal(..) | Expr::Placeholder(_) => false,

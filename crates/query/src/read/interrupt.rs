@@ -1,7 +1,7 @@
 //! Interrupts work that does not yield: planning, and nested-loop joins, which compare all pairs of rows in one poll.
 //!
-//! Invariant: no operator computes for longer than one batch without a look at the statement's interrupt, so that a cancel request and
-//! `statement_timeout` end it promptly.
+//! Invariant: every operator checks the statement's interrupt at least once per batch, so a cancel request or
+//! `statement_timeout` ends the statement promptly.
 
 use super::error::external;
 use atoll_model::{Error, ErrorKind};
@@ -24,10 +24,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::futures::TaskLocalFuture;
 
-/// What ends a running statement from outside.
+/// The cancellation signal and deadline of a running statement.
 pub(crate) struct Interrupt {
     canceller: Arc<Canceller>,
-    /// When `statement_timeout` passes.
+    /// The time at which `statement_timeout` expires.
     deadline: Option<Instant>,
 }
 
@@ -37,7 +37,7 @@ tokio::task_local! {
 }
 
 impl Interrupt {
-    /// An interrupt whose timeout starts now. A timeout of zero is none.
+    /// Creates an interrupt whose timeout starts now. Zero disables the timeout.
     pub(crate) fn new(canceller: Arc<Canceller>, timeout: Duration) -> Self {
         Interrupt { canceller, deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout) }
     }
@@ -59,10 +59,10 @@ impl Interrupt {
     }
 }
 
-/// A point at which planning can be interrupted. Does nothing outside [`Interrupt::during`].
+/// Checks for an interrupt during planning. Does nothing outside [`Interrupt::during`].
 ///
 /// # Errors
-/// 57014.
+/// `QueryCanceled` (SQLSTATE 57014) if the statement was canceled or timed out.
 pub(crate) fn check_planning() -> Result<()> {
     PLANNING.try_with(Interrupt::check).unwrap_or(Ok(()))
 }
@@ -92,10 +92,10 @@ impl OptimizerRule for InterruptibleRule {
     }
 }
 
-/// The plan, whose joins by nested loops look at the interrupt.
+/// Rewrites a plan so that its nested-loop joins check the interrupt.
 ///
 /// # Errors
-/// Those of rebuilding a join.
+/// Fails if a join cannot be rebuilt.
 pub(super) fn interruptible(
     plan: Arc<dyn ExecutionPlan>,
     interrupt: &Arc<Interrupt>,
@@ -124,7 +124,7 @@ pub(super) fn interruptible(
     .data()
 }
 
-/// An expression that looks at the interrupt whenever it is evaluated.
+/// An expression wrapper that checks the interrupt on every evaluation.
 struct Guarded {
     inner: Arc<dyn PhysicalExpr>,
     interrupt: Arc<Interrupt>,

@@ -1,11 +1,11 @@
-//! Reduction through joins of co-located tables.
+//! Reduction through joins of colocated tables.
 //!
-//! Invariant: a fragment is dropped only when every row of it lacks a partner in *every* fragment that its partner table keeps, and
-//! the join drops rows without partner (inner joins on both sides, the inner side of outer and semi joins).
+//! Invariant: a fragment is pruned only if none of its rows can match in *any* remaining fragment of the other table,
+//! and the join discards unmatched rows (both sides of an inner join, the inner side of an outer or semi join).
 //!
-//! Why: let `c` be derived from `p` on `c.x = p.y`, and let the join demand `c.x = p.y`. A row of fragment i of `c` has its partners
-//! in the parent's fragment named by i's bounds, and nowhere else; when reduction drops that fragment of `p`, they are not
-//! among the rows that the join sees.
+//! For example, let `c` be derived from `p` on `c.x = p.y`, and let the join condition be `c.x = p.y`. A row in
+//! fragment i of `c` can only match rows in the parent fragment named by i's bounds. If reduction prunes that fragment
+//! of `p`, the join finds no match for any row of i.
 
 use super::localize::table_of;
 use super::table::AtollTable;
@@ -15,35 +15,35 @@ use datafusion::common::{Column, TableReference};
 use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, TableScan};
 use std::collections::{HashMap, HashSet};
 
-/// What the plan around a scan says of it.
+/// Information about a scan that is derived from the enclosing plan.
 #[derive(Clone, Debug)]
 pub(crate) struct Surroundings {
     /// The scanned table's name.
     pub(crate) table: TableReference,
-    /// How the statement calls it.
+    /// The table's name or alias in the statement.
     pub(crate) name: String,
-    /// What a join leaves of it.
+    /// The result of reduction through a join, if it pruned any fragments.
     pub(crate) through_join: Option<ThroughJoin>,
 }
 
-/// Fragments that a join leaves of a scan.
+/// The fragments of a scan that remain after reduction through a join.
 #[derive(Clone, Debug)]
 pub(crate) struct ThroughJoin {
-    /// Positions.
+    /// The positions of the remaining fragments.
     pub(crate) kept: Vec<usize>,
-    /// How the statement calls the partner.
+    /// The other table's name or alias in the statement.
     pub(crate) with: String,
 }
 
-/// A column of a scan.
+/// The scan and table column that a plan column comes from.
 pub(super) struct Origin<'a> {
     scan: &'a TableScan,
     pub(super) table: &'a AtollTable,
     pub(super) column: String,
 }
 
-/// The scan that a column comes from, below nodes that only drop rows, or add columns to them: without a row of the scan, none of the
-/// rows that have its value here is missed by anything but the join above.
+/// Traces a column to its scan, through nodes that only remove rows or add columns. Below such nodes, removing a row
+/// from the scan removes only the output rows that carry its value.
 pub(super) fn origin<'a>(plan: &'a LogicalPlan, column: &Column) -> Option<Origin<'a>> {
     match plan {
         LogicalPlan::TableScan(scan) => {
@@ -77,11 +77,11 @@ pub(super) fn origin<'a>(plan: &'a LogicalPlan, column: &Column) -> Option<Origi
     }
 }
 
-/// What is around the scans of Atoll's tables, in the order in which a walk with subqueries meets those.
+/// Returns the context of each Atoll table scan, in the order of a traversal that includes subqueries.
 pub(crate) fn surroundings(plan: &LogicalPlan) -> Vec<Surroundings> {
     let mut scans: Vec<(*const TableScan, TableReference)> = vec![];
     let mut found = Found::default();
-    // No walk here fails: the closures never do.
+    // These traversals cannot fail, because the closures never do.
     let _ = plan.apply_with_subqueries(|node| {
         match node {
             LogicalPlan::SubqueryAlias(alias) => {
@@ -100,7 +100,7 @@ pub(crate) fn surroundings(plan: &LogicalPlan) -> Vec<Surroundings> {
         }
         Ok(TreeNodeRecursion::Continue)
     });
-    // Twice: what one join drops may let another drop more.
+    // Run two passes, because pruning through one join may enable more pruning through another.
     for _ in 0..2 {
         let _ = plan.apply_with_subqueries(|node| {
             if let LogicalPlan::Join(join) = node {
@@ -117,7 +117,7 @@ pub(crate) fn surroundings(plan: &LogicalPlan) -> Vec<Surroundings> {
     scans.into_iter().map(around).collect()
 }
 
-/// The one scan that an alias renames.
+/// Returns the single scan that an alias refers to, if any.
 fn renamed(plan: &LogicalPlan) -> Option<&TableScan> {
     match plan {
         LogicalPlan::TableScan(scan) => Some(scan),
@@ -127,12 +127,13 @@ fn renamed(plan: &LogicalPlan) -> Option<&TableScan> {
     }
 }
 
-/// What is found, by the scan's place in memory: names can stand for several scans.
+/// Analysis results, keyed by the address of the scan because several scans can share a name.
 #[derive(Default)]
 struct Found {
     names: HashMap<*const TableScan, String>,
     through: HashMap<*const TableScan, ThroughJoin>,
-    /// Scans that are in the plan twice (of a query that is named by WITH, say): what one join does not need, another may.
+    /// Scans that appear in the plan more than once, for example in a WITH query. They are not pruned, because a
+    /// fragment that one join does not need may be needed by another.
     shared: HashSet<*const TableScan>,
 }
 
@@ -181,7 +182,7 @@ fn note(found: &mut Found, of: &Origin<'_>, kept: Vec<usize>, before: usize, par
     }
 }
 
-/// The pairs of fragments whose rows can be equal in these columns; `None`: any two can.
+/// Returns the pairs of fragments whose rows can be equal in the given columns, or `None` if any pair can.
 pub(super) fn partners(
     left: &Table,
     left_column: &str,
@@ -199,7 +200,7 @@ pub(super) fn partners(
     if let Some(pairs) = derived(right, rc, left, lc) {
         return Some(pairs.into_iter().map(|(a, b)| (b, a)).collect());
     }
-    // Both split the column in the same way: equal values are in fragments with equal bounds.
+    // If both tables are fragmented on the column in the same way, equal values are in fragments with equal bounds.
     let same = match (&left.fragmentation, &right.fragmentation) {
         (Fragmentation::Hash(a), Fragmentation::Hash(b)) | (Fragmentation::Range(a), Fragmentation::Range(b)) => {
             a.as_slice() == [lc] && b.as_slice() == [rc]
@@ -216,10 +217,10 @@ pub(super) fn partners(
     }
     let mut pairs = vec![];
     for (a, fragment) in left.fragments.iter().enumerate() {
-        // One without its like would make the two splits differ.
+        // A fragment without a counterpart means that the fragmentations differ.
         let b = right.fragments.iter().position(|f| f.bounds == fragment.bounds)?;
         match fragment.bounds.salted_key() {
-            // Each table spreads the key's rows by its own primary key.
+            // Each table distributes the rows of a salted key by its own primary key, so any two buckets can match.
             Some(key) => {
                 pairs.extend(right.fragments.buckets_of(&key.iter().collect::<Vec<_>>()).into_iter().map(|b| (a, b)))
             }
@@ -229,7 +230,7 @@ pub(super) fn partners(
     Some(pairs)
 }
 
-/// `child` derived from `parent` on these columns: its fragments and those of the parent that they follow.
+/// If `child` is derived from `parent` on these columns, pairs each child fragment with its parent fragment.
 fn derived(child: &Table, column: ColumnId, parent: &Table, parent_column: ColumnId) -> Option<Vec<(usize, usize)>> {
     let Fragmentation::Derived { parent: id, column: c, parent_column: p, .. } = &child.fragmentation else {
         return None;

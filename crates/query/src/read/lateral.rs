@@ -1,10 +1,11 @@
-//! LATERAL: what stands on the right of a join and sees the columns on its left.
+//! LATERAL joins, whose right side references columns of the left side.
 //!
-//! DataFusion joins a lateral subquery whose correlation can be pulled up. Of the others, a subquery that reads no table (`unnest(t.array)`) is
-//! computed in the rows of the left side; all that remain are run once for each distinct row of the outer values that they see
-//! (the dependent join of Neumann and Kemper, *Unnesting Arbitrary Queries*, BTW 2015), as [`super::apply`] does for expressions.
+//! DataFusion plans a lateral subquery as a join if its correlation can be pulled up. This module handles the other
+//! cases. A subquery that reads no table, such as `unnest(t.array)`, is inlined into the rows of the left side. Any
+//! other subquery runs once for each distinct set of outer values, as [`super::apply`] does for expressions. This is
+//! the dependent join of Neumann and Kemper, *Unnesting Arbitrary Queries* (BTW 2015).
 //!
-//! Invariant: the plan that replaces a join has the join's columns, in their order and with their qualifiers.
+//! Invariant: the replacement plan has the same columns as the join, in the same order and with the same qualifiers.
 
 use super::apply::{Kind, Rewriter, field_name, has_subquery};
 use super::correlation::pulls_up;
@@ -16,13 +17,13 @@ use datafusion::logical_expr::{
 };
 use std::sync::Arc;
 
-/// The rows of a subquery while they lie in one column; no identifier of a user holds such a character.
+/// Name of the internal column that holds a subquery's rows. User identifiers do not contain this control character.
 const ROWS: &str = "\u{1}rows";
 
-/// Replaces a lateral join that DataFusion would not plan.
+/// Replaces a lateral join that DataFusion cannot plan.
 ///
 /// # Errors
-/// Those of plan building.
+/// Fails if the replacement plan cannot be built.
 pub(super) fn replace(join: Join) -> Result<Transformed<LogicalPlan>> {
     let Some((alias, subquery)) = lateral(&join.right) else { return Ok(Transformed::no(LogicalPlan::Join(join))) };
     if subquery.outer_ref_columns.is_empty() || !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
@@ -41,15 +42,16 @@ pub(super) fn replace(join: Join) -> Result<Transformed<LogicalPlan>> {
     dependent(&join, alias, subquery).map(Transformed::yes)
 }
 
-/// A lateral subquery that stands first in FROM sees only queries further out, as any subquery there does.
+/// Converts a lateral subquery that is first in FROM to an ordinary subquery. In that position it can only reference
+/// outer queries.
 ///
 /// # Errors
-/// Those of rebuilding a plan.
+/// Fails if the plan cannot be rebuilt.
 pub(super) fn first(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let mut right = false;
     let joins = matches!(node, LogicalPlan::Join(_));
     if matches!(node, LogicalPlan::SubqueryAlias(_)) {
-        // What is called so may be on the right of a join.
+        // The aliased subquery may be the right side of a join, so the parent node handles it.
         return Ok(Transformed::no(node));
     }
     node.map_children(|child| {
@@ -99,8 +101,8 @@ fn renamed(value: Expr, column: &Column, alias: Option<&TableReference>) -> Expr
     }
 }
 
-/// A subquery over no table, computed in the rows of the left side: behind its columns stand those of the subquery, under names of no
-/// other meaning.
+/// A subquery without tables, inlined into the rows of the left side. The subquery's columns follow those of the left
+/// side, under internal names.
 struct InRows<'l> {
     left: &'l LogicalPlan,
     plan: LogicalPlan,
@@ -109,7 +111,7 @@ struct InRows<'l> {
 }
 
 impl<'l> InRows<'l> {
-    /// `None`: the subquery reads something, or needs more than each row on its own.
+    /// Inlines the subquery. Returns `None` if it reads a relation or cannot be evaluated row by row.
     fn of(left: &'l LogicalPlan, plan: &LogicalPlan) -> Result<Option<Self>> {
         if plan.expressions().iter().any(has_subquery) {
             return Ok(None);
@@ -131,7 +133,8 @@ impl<'l> InRows<'l> {
         }
     }
 
-    /// An expression over a node of the subquery, in terms of `plan`. `None`: it sees a query further out.
+    /// Rewrites an expression over a node of the subquery to use the columns of `plan`. Returns `None` if it references
+    /// a query further out.
     fn moved(&self, input: &LogicalPlan, expr: &Expr) -> Result<Option<Expr>> {
         let mut within = true;
         let moved = expr.clone().transform(|e| {
@@ -192,7 +195,7 @@ impl<'l> InRows<'l> {
         Ok(Some(InRows { left: self.left, plan, names }))
     }
 
-    /// The left side's columns, then those of the subquery under the join's names.
+    /// Projects the left side's columns, followed by the subquery's columns under their names in the join.
     fn finish(self, inner: &DFSchema, alias: Option<&TableReference>) -> Result<LogicalPlan> {
         let mut exprs = columns(self.left.schema());
         for (name, column) in self.names.into_iter().zip(inner.columns()) {
@@ -202,13 +205,13 @@ impl<'l> InRows<'l> {
     }
 }
 
-/// The subquery's rows as an array for each row of the left side, which is then unnested.
+/// Plans a dependent join: collects the subquery's rows into an array for each left row, then unnests the array.
 fn dependent(join: &Join, alias: Option<&TableReference>, subquery: &Subquery) -> Result<LogicalPlan> {
     let left = join.left.schema();
     let or_null = join.join_type == JoinType::Left;
     let inner = subquery.subquery.schema();
     let (plan, condition) = match &join.filter {
-        // For a left join, the condition decides which rows there are.
+        // In a left join, the condition must be applied before deciding whether a left row has a match.
         Some(condition) if or_null => (correlated(subquery, left, alias, condition)?, None),
         condition => (subquery.clone(), condition.clone()),
     };
@@ -226,7 +229,7 @@ fn dependent(join: &Join, alias: Option<&TableReference>, subquery: &Subquery) -
     filtered(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?), condition)
 }
 
-/// The subquery's rows that satisfy a condition over both sides of the join.
+/// Pushes a join condition over both sides into the subquery as a correlated filter.
 fn correlated(
     subquery: &Subquery,
     left: &DFSchema,

@@ -1,8 +1,9 @@
-//! Localization: a plan over tables becomes a plan over fragments (Özsu & Valduriez, chapter 4), bound to a transaction.
+//! Localization: converts a plan over tables to a plan over fragments (Özsu & Valduriez, chapter 4), bound to a
+//! transaction.
 //!
-//! Invariant: the localized plan gives the same rows. A scan of a table is the union of the scans of its fragments (fragmentation
-//! is complete and disjoint); a fragment is dropped only when no row of it can make the scan's own predicates true (see
-//! [`super::predicate`]), and those predicates are evaluated again above.
+//! Invariant: the localized plan returns the same rows. A table scan is the union of its fragment scans, because
+//! fragmentation is complete and disjoint. A fragment is pruned only if none of its rows can satisfy the scan's
+//! predicates (see [`super::predicate`]). Those predicates are evaluated again above the scan.
 
 use super::table::{AtollTable, Binding};
 use super::{join, partition_wise, sites};
@@ -14,43 +15,43 @@ use datafusion::datasource::{DefaultTableSource, provider_as_source};
 use datafusion::logical_expr::{EmptyRelation, LogicalPlan, TableScan};
 use std::sync::Arc;
 
-/// What reduction did to one scan, for EXPLAIN.
+/// The result of reduction for one scan, as shown by EXPLAIN.
 #[derive(Clone, Debug)]
 pub(crate) struct Reduction {
-    /// The table.
+    /// The scanned table.
     pub(crate) table: Arc<Table>,
-    /// How the statement calls it.
+    /// The table's name or alias in the statement.
     pub(crate) name: String,
-    /// Positions of the fragments that stay.
+    /// The positions of the remaining fragments.
     pub(crate) kept: Vec<usize>,
-    /// How many there were.
+    /// The number of fragments before reduction.
     pub(crate) of: usize,
-    /// The predicates that decided, as SQL-like text.
+    /// The predicates used for pruning, as SQL-like text.
     pub(crate) because: Vec<String>,
 }
 
 /// A localized plan.
 pub(crate) struct Localized {
-    /// The plan, its joins of co-located tables fragment by fragment.
+    /// The plan, with joins of colocated tables split into per-fragment joins.
     pub(crate) plan: LogicalPlan,
-    /// The plan with those joins as a whole, where there are any.
+    /// The plan without per-fragment joins or pushdown to sites, if it differs from `plan`.
     pub(crate) whole: Option<LogicalPlan>,
-    /// What was reduced.
+    /// The reduction of each scan.
     pub(crate) reductions: Vec<Reduction>,
 }
 
-/// The Atoll table that a scan reads.
+/// Returns the Atoll table that a scan reads, if any.
 pub(crate) fn table_of(scan: &TableScan) -> Option<&AtollTable> {
     scan.source.downcast_ref::<DefaultTableSource>()?.table_provider.downcast_ref::<AtollTable>()
 }
 
-/// Localizes a plan whose parameters have been replaced.
+/// Localizes a plan whose parameters are already bound.
 ///
 /// # Errors
-/// None but those of rebuilding a plan.
+/// Fails only if the plan cannot be rebuilt.
 pub(crate) fn localize(plan: LogicalPlan, cluster: &Arc<dyn Cluster>, txn: &Arc<dyn Transaction>) -> Result<Localized> {
     let mut reductions = vec![];
-    // Both walks meet the scans in the same order: a node's subqueries, then its inputs.
+    // Both traversals visit the scans in the same order: a node's subqueries, then its inputs.
     let mut surroundings = join::surroundings(&plan).into_iter();
     let plan = plan.transform_up_with_subqueries(|node| {
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
@@ -83,7 +84,7 @@ pub(crate) fn localize(plan: LogicalPlan, cluster: &Arc<dyn Cluster>, txn: &Arc<
     let apart = partition_wise::take_apart(plan.data.clone())?;
     let whole = apart.transformed.then_some(plan.data);
     Ok(match sites::hand_down(&apart.data, cluster, txn)? {
-        // Without what is handed down, the engine still reads every site.
+        // The fallback plan has no pushdown, but can still read from every site.
         Some(down) => Localized { plan: down, whole: Some(whole.unwrap_or(apart.data)), reductions },
         None => Localized { plan: apart.data, whole, reductions },
     })

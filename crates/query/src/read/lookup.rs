@@ -1,10 +1,11 @@
-//! Rows that a join looks for, by key or index.
+//! Key and index lookups for the probe side of a join.
 //!
-//! A hash join reads its smaller side first and tells the scan of the other one which values it has found. If these are few, the rows are fetched
-//! one value after the other, and the fragment is not read as a whole.
+//! A hash join reads its smaller side first and passes the join values to the scan of the other side. If there are few
+//! values, the scan looks up each one instead of reading the whole fragment.
 //!
-//! Invariant: what comes are the rows that the whole scan would give and its filters would keep, and perhaps some more, in the same order. What is
-//! fetched in vain is bounded: if more rows have the values than an index is good for, they are dropped, and the whole scan follows.
+//! Invariant: a lookup returns a superset of the rows that the filtered full scan would return, in the same order.
+//! Wasted work is bounded: if too many rows match for an index to pay off, they are discarded and the full scan runs
+//! instead.
 
 use super::access::Access;
 use super::error::external;
@@ -20,17 +21,18 @@ use datafusion::physical_expr::{LexOrdering, PhysicalExpr, split_conjunction};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 
-/// Fetching a row by an index takes as long as reading so many in order.
+/// The cost of one index lookup, in sequentially read rows.
 const ROWS_FOR_ONE: u64 = 16;
-/// Rows and bytes that are held, at most.
+/// Maximum number of rows that a lookup buffers.
 const MAX_ROWS: usize = 8192;
-/// Rows with which a value alone has too many.
+/// A row count that exceeds the lookup limit.
 pub(super) const TOO_MANY: usize = MAX_ROWS + 1;
 const MAX_BYTES: usize = 4 << 20;
-/// Values that are looked for at a time: another node takes a while to answer.
+/// Number of concurrent lookups, to hide the latency of remote nodes.
 const AT_A_TIME: usize = 16;
 
-/// The way to the rows that the filters over a scan ask for by now; `None`: the scan's own is as good.
+/// Returns an access path for the current values of a scan's dynamic filters, or `None` if the planned path is at least
+/// as good.
 pub(super) fn access(
     table: &Table,
     columns: &[usize],
@@ -56,7 +58,7 @@ pub(super) fn access(
     worth_it.then_some(found)
 }
 
-/// The column and its values in `column IN (…)`.
+/// Extracts the column and values from `column IN (…)`.
 fn values(table: &Table, columns: &[usize], part: &Arc<dyn PhysicalExpr>) -> Option<(usize, Domain)> {
     let list = part.downcast_ref::<InListExpr>().filter(|list| !list.negated())?;
     let column = *columns.get(list.expr().downcast_ref::<Column>()?.index())?;
@@ -68,7 +70,7 @@ fn values(table: &Table, columns: &[usize], part: &Arc<dyn PhysicalExpr>) -> Opt
     Some((column, Domain::Values(values)))
 }
 
-/// The rows of these ranges in a scan's order; `None`: they are too many.
+/// Fetches the rows in `ranges`, sorted in the scan's order. Returns `None` if there are too many.
 pub(super) async fn fetch(
     ranges: Vec<KeyRange>,
     scan: impl Fn(KeyRange) -> Result<BatchStream>,

@@ -1,10 +1,12 @@
-//! Reading: from a bound logical plan to a stream of rows.
+//! Query execution: from a bound logical plan to a stream of rows.
 //!
-//! A plan is *optimized* once, with its parameters open, and kept; for each execution it is *localized* (tables become the fragments
-//! that its predicates leave, bound to the transaction) and planned physically. Whatever cannot be pushed to a fragment runs here.
-//! What reads a few rows goes a shorter way: [`small`].
+//! A plan is *optimized* once, with its parameters unbound, and cached. For each execution it is *localized* and then
+//! planned physically. Localization replaces each table with the fragments that its predicates do not exclude, bound to
+//! the transaction. Operators that cannot be pushed down to a fragment run on this node. Queries that read few rows use
+//! a fast path: [`small`].
 //!
-//! Invariant: an optimized plan knows neither transaction nor fragment, so it may be reused as long as its catalog is current.
+//! Invariant: an optimized plan refers to no transaction or fragment, so it can be reused as long as its catalog is
+//! current.
 
 mod access;
 mod advice;
@@ -43,10 +45,10 @@ mod size;
 mod small;
 mod table;
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#[allow(clippy::unwrap_used, reason = "a panic fails the test")]
 mod testing;
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#[allow(clippy::unwrap_used, reason = "a panic fails the test")]
 mod tests;
 mod workspace;
 

@@ -1,11 +1,12 @@
-//! The order of a subquery, kept where it can be seen.
+//! Preserves the order of a sorted subquery where it is observable.
 //!
-//! SQL gives a subquery's rows no order, and the planner takes that at its word. PostgreSQL hands rows on as they come, and queries rely on it:
-//! `SELECT * FROM (SELECT … ORDER BY x) s LIMIT 2`, `string_agg` over such a subquery, a filter around it. So the sort is raised from the
-//! subquery to whoever sees the order: a LIMIT, an aggregate or a window that keeps what it is given, the client.
+//! In SQL a subquery's rows are unordered, so the planner removes its sort. PostgreSQL passes rows on in the order
+//! produced, and queries rely on that: `SELECT * FROM (SELECT … ORDER BY x) s LIMIT 2`, `string_agg` over such a
+//! subquery, or a filter around it. This module pulls the sort up from the subquery to the consumer that observes the
+//! order: a LIMIT, an order-sensitive aggregate or window function, or the client.
 //!
-//! Invariant: only a sort that the query's text has is raised, through nodes that PostgreSQL runs row by row. A plan has the same columns
-//! as before.
+//! Invariant: only a sort written in the query is pulled up, and only through nodes that PostgreSQL executes row by
+//! row. The plan's output columns do not change.
 
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, Result};
@@ -16,16 +17,17 @@ use datafusion::logical_expr::{
 };
 use std::sync::Arc;
 
-/// Aggregates whose result shows the order of their input.
+/// Aggregates whose result depends on the order of their input.
 const ORDERED: [&str; 2] = ["array_agg", "string_agg"];
 
-/// What a sort key is called that is none of the subquery's columns; no identifier of a user holds such a character.
+/// Name prefix for a sort key that is not among the subquery's columns. User identifiers do not contain this control
+/// character.
 const KEY: &str = "\u{1}key";
 
-/// Raises the sorts of subqueries in a plan that was not optimized yet.
+/// Pulls up the sorts of subqueries in an unoptimized plan.
 ///
 /// # Errors
-/// Those of plan building.
+/// Fails if the plan cannot be rebuilt.
 pub(crate) fn keep(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut sorts = false;
     plan.apply_with_subqueries(|node| {
@@ -66,7 +68,7 @@ pub(crate) fn keep(plan: LogicalPlan) -> Result<LogicalPlan> {
     .data()
 }
 
-/// Whether a window function takes all rows as they come.
+/// Returns true for a window function without PARTITION BY or ORDER BY, which processes rows in input order.
 fn follows_order(expr: &Expr) -> bool {
     match expr {
         Expr::Alias(alias) => follows_order(&alias.expr),
@@ -75,7 +77,7 @@ fn follows_order(expr: &Expr) -> bool {
     }
 }
 
-/// Whether an aggregate keeps the order of its input, and was told no other.
+/// Returns true for an order-sensitive aggregate that has no ORDER BY of its own.
 fn shows_order(expr: &Expr) -> bool {
     match expr {
         Expr::Alias(alias) => shows_order(&alias.expr),
@@ -86,18 +88,18 @@ fn shows_order(expr: &Expr) -> bool {
     }
 }
 
-/// A plan without the sort that it had, and the keys of that in terms of its columns.
+/// A plan with its sort removed, and the sort keys expressed over the plan's output columns.
 struct Raised {
     plan: LogicalPlan,
     keys: Vec<SortExpr>,
-    /// The sort was a subquery's.
+    /// True if the sort came from a subquery.
     left_subquery: bool,
-    /// There is a LIMIT on the way, which has its own sort.
+    /// True if the sort was pulled through a LIMIT, which retains its own copy of the sort.
     limited: bool,
 }
 
 impl Raised {
-    /// `None`: there is no sort whose order comes through.
+    /// Pulls up the sort that determines the order of `plan`. Returns `None` if there is no such sort.
     fn from(plan: &LogicalPlan) -> Result<Option<Self>> {
         Ok(match plan {
             LogicalPlan::Sort(Sort { expr, input, fetch: None }) => {
@@ -143,7 +145,7 @@ impl Raised {
         })
     }
 
-    /// The plan with the sort on top, and the columns of the one that it replaces.
+    /// Returns the plan with the sort on top, projected to the columns of `replaced`.
     fn sorted(self, replaced: &LogicalPlan) -> Result<LogicalPlan> {
         let added = self.plan.schema().fields().len() > replaced.schema().fields().len();
         let sorted = LogicalPlan::Sort(Sort { expr: self.keys, input: Arc::new(self.plan), fetch: None });
@@ -154,7 +156,7 @@ impl Raised {
         LogicalPlanBuilder::from(sorted).project(columns)?.build()
     }
 
-    /// Window functions over the plan, told of the order.
+    /// Rebuilds `window` over the plan, adding the sort keys to the functions that depend on input order.
     fn windowed(self, window: Window) -> Result<LogicalPlan> {
         let names = window.schema.columns();
         let told = window.window_expr.into_iter().map(|expr| {
@@ -164,7 +166,7 @@ impl Raised {
                     Expr::WindowFunction(mut call) => {
                         let frame = &call.params.window_frame;
                         if frame.units != WindowFrameUnits::Rows {
-                            // Without an order, all rows are peers.
+                            // Without ORDER BY all rows are peers, so the frame must cover all of them.
                             call.params.window_frame = WindowFrame::new(None);
                         }
                         call.params.order_by = self.keys.clone();
@@ -179,14 +181,14 @@ impl Raised {
         let width = window.input.schema().fields().len();
         let made = Window::try_new(told, Arc::new(self.plan))?;
         let all = made.schema.columns();
-        // The subquery's own columns come first, the functions last; in between is what the order needs.
+        // The subquery's columns come first and the window functions last. Any added sort keys are in between.
         let functions = all.len() - (names.len() - width);
         let kept = all[..width].iter().chain(&all[functions..]).cloned().zip(names);
         let columns = kept.map(|(made, name)| called(made, name)).collect::<Vec<_>>();
         LogicalPlanBuilder::from(LogicalPlan::Window(made)).project(columns)?.build()
     }
 
-    /// An aggregate over the plan, told of the order.
+    /// Rebuilds `aggregate` over the plan, adding the sort keys to the order-sensitive functions.
     fn aggregated(self, aggregate: Aggregate) -> Result<LogicalPlan> {
         let names = aggregate.schema.columns();
         let told = aggregate.aggr_expr.into_iter().map(|expr| {
@@ -204,19 +206,19 @@ impl Raised {
         });
         let told = told.collect::<Result<Vec<_>>>()?;
         let made = Aggregate::try_new(Arc::new(self.plan), aggregate.group_expr, told)?;
-        // The order is part of an aggregate's name.
+        // ORDER BY is part of an aggregate's column name, so restore the original names.
         let columns = made.schema.columns().into_iter().zip(names);
         let columns = columns.map(|(made, name)| called(made, name)).collect::<Vec<_>>();
         LogicalPlanBuilder::from(LogicalPlan::Aggregate(made)).project(columns)?.build()
     }
 }
 
-/// A column under the name of the one that it replaces.
+/// Aliases a column to the name of the column that it replaces.
 fn called(made: Column, name: Column) -> Expr {
     if made == name { Expr::Column(made) } else { Expr::Column(made).alias_qualified(name.relation, name.name) }
 }
 
-/// Sort keys with other names for their columns.
+/// Renames the columns in sort keys.
 fn renamed(keys: Vec<SortExpr>, name: impl Fn(&Column) -> Result<Column>) -> Result<Vec<SortExpr>> {
     let rename = |key: SortExpr| {
         let expr = key.expr.transform(|expr| {

@@ -1,10 +1,11 @@
-//! Joins of co-located tables, fragment by fragment (Özsu & Valduriez, section 4.2.2: joins of horizontally fragmented relations).
+//! Partition-wise joins of colocated tables (Özsu & Valduriez, section 4.2.2: joins of horizontally fragmented
+//! relations).
 //!
-//! Where rows can only match within pairs of fragments that lie together, `(A1 ∪ A2) ⋈ (B1 ∪ B2)` is `(A1 ⋈ B1) ∪ (A2 ⋈ B2)`: each
-//! join is of what one site holds, with a hash table of its own size, and they run side by side.
+//! If rows can only match within pairs of colocated fragments, `(A1 ∪ A2) ⋈ (B1 ∪ B2)` equals `(A1 ⋈ B1) ∪ (A2 ⋈ B2)`.
+//! Each join then reads one site and builds a smaller hash table, and the joins run in parallel.
 //!
-//! Invariant: every fragment that is read on either side is in exactly one pair, so no row is lost, and none is joined or found to be
-//! without partner twice. That holds for outer and semi joins as well.
+//! Invariant: every fragment read on either side is in exactly one pair. No row is lost, joined twice, or reported as
+//! unmatched twice. This also holds for outer and semi joins.
 
 use super::join::{origin, partners};
 use super::localize::table_of;
@@ -15,13 +16,13 @@ use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, Union};
 use std::sync::Arc;
 
-/// Pairs in one join, at most: each costs planning time and memory of its own.
+/// Maximum number of fragment pairs in one join. Each pair costs planning time and memory.
 const MAX_PAIRS: usize = 32;
 
-/// Takes the joins of a localized plan apart.
+/// Splits the eligible joins of a localized plan into per-fragment joins.
 ///
 /// # Errors
-/// None but those of rebuilding a plan.
+/// Fails only if the plan cannot be rebuilt.
 pub(crate) fn take_apart(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     plan.transform_up(|node| match node {
         LogicalPlan::Join(join) => match pairs(&join) {
@@ -32,11 +33,11 @@ pub(crate) fn take_apart(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> 
     })
 }
 
-/// The pairs of fragments that a join can be made of; `None`: it is better, or only possible, as a whole.
+/// Returns the fragment pairs into which a join can be split, or `None` if splitting is impossible or not worthwhile.
 fn pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
     let (left, right) = (only_table(&join.left)?, only_table(&join.right)?);
     let (left, right) = (&left.bound.as_ref()?.fragments, &right.bound.as_ref()?.fragments);
-    // Where a NULL on one side says something of all rows of the other, or is equal to it, pairs do not suffice.
+    // A join cannot be split if a NULL on one side affects all rows of the other side, or if NULLs compare equal.
     let marks = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
     if marks || join.null_aware || join.null_equality != NullEquality::NullEqualsNothing {
         return None;
@@ -57,7 +58,7 @@ fn pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
     })
 }
 
-/// The table of a plan that only filters, renames or computes over the rows of one.
+/// Returns the table of a plan that consists of one scan with only filters, aliases and projections above it.
 fn only_table(plan: &LogicalPlan) -> Option<&AtollTable> {
     match plan {
         LogicalPlan::TableScan(scan) => table_of(scan),
@@ -68,7 +69,7 @@ fn only_table(plan: &LogicalPlan) -> Option<&AtollTable> {
     }
 }
 
-/// Whether a subquery is asked anywhere in a join: it would be asked once for each pair.
+/// Returns true if the join contains a subquery, which would be evaluated again for each pair.
 fn asks(join: &Join) -> bool {
     let mut found = false;
     let mut look = |node: &LogicalPlan| {
@@ -82,7 +83,7 @@ fn asks(join: &Join) -> bool {
             Ok(TreeNodeRecursion::Continue)
         })
     };
-    // The walks fail only if the closures do.
+    // The traversals cannot fail, because the closures never do.
     let _ = join.left.apply(&mut look);
     let _ = join.right.apply(&mut look);
     let filter = join.filter.iter().any(|e| e.exists(|e| Ok(matches!(e, Expr::ScalarSubquery(_)))).unwrap_or(true));
@@ -99,7 +100,7 @@ fn one_by_one(join: &Join, pairs: &[(usize, usize)]) -> Result<LogicalPlan> {
     Ok(LogicalPlan::Union(Union { inputs: joins.collect::<Result<_>>()?, schema: join.schema.clone() }))
 }
 
-/// A side of the join, of one fragment alone.
+/// Restricts one side of the join to a single fragment.
 fn only_fragment(plan: LogicalPlan, at: usize) -> Result<LogicalPlan> {
     let plan = plan.transform_up(|node| {
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };

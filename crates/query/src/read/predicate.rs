@@ -1,8 +1,8 @@
-//! What a predicate says of the columns of one table: domains for reduction, ranges of keys for scans.
+//! Derives column domains from the predicates on one table. The domains are used for reduction and for scan key ranges.
 //!
-//! Invariant: everything here is a *necessary* condition. A row for which the predicate is true lies in every domain, in one of
-//! the fragments and in one of the ranges that are computed here; the predicate itself is evaluated again above the scan. A WHERE
-//! clause keeps a row only when it is true, so NULL may be treated as false throughout.
+//! Invariant: every result is a *necessary* condition. A row that satisfies the predicate is in every computed domain,
+//! in one of the computed fragments, and in one of the computed ranges. The predicate is evaluated again above the
+//! scan. A WHERE clause keeps a row only if it is true, so NULL can be treated as false throughout.
 
 use crate::rows;
 use atoll_model::{ColumnId, Domain, FragmentBounds, Fragmentation, SqlType, Table, Value};
@@ -12,13 +12,13 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
 use std::cmp::Ordering;
 use std::ops::Bound;
 
-/// Longest OR that is looked into; a longer one keeps all fragments.
+/// Maximum number of disjuncts analyzed in an OR. A longer OR prunes no fragments.
 const MAX_DISJUNCTS: usize = 64;
 
-/// Domains of columns, one per column at most.
+/// Column domains, at most one per column.
 pub(crate) type Domains = Vec<(ColumnId, Domain)>;
 
-/// What every one of these predicates together says of the table's columns.
+/// Returns the column domains implied by the conjunction of `filters`.
 pub(crate) fn domains(table: &Table, filters: &[Expr]) -> Domains {
     let mut out = Domains::new();
     for filter in filters {
@@ -46,7 +46,7 @@ fn collect(table: &Table, expr: &Expr, out: &mut Domains) {
     }
 }
 
-/// A union of domains for each column that every disjunct speaks of.
+/// Returns the union of the domains of each column that every disjunct constrains.
 fn disjunction(table: &Table, expr: &Expr) -> Domains {
     let disjuncts = split(expr, Operator::Or);
     if disjuncts.len() > MAX_DISJUNCTS {
@@ -66,7 +66,7 @@ fn disjunction(table: &Table, expr: &Expr) -> Domains {
     union
 }
 
-/// The conjuncts or disjuncts of an expression.
+/// Splits an expression into its conjuncts or disjuncts.
 fn split(expr: &Expr, by: Operator) -> Vec<&Expr> {
     let (mut todo, mut out) = (vec![expr], vec![]);
     while let Some(next) = todo.pop() {
@@ -80,8 +80,8 @@ fn split(expr: &Expr, by: Operator) -> Vec<&Expr> {
     out
 }
 
-/// The fragments that can hold rows for which all of the predicates are true, ascending. An OR is reduced branch by branch, which
-/// says more than the union of its domains.
+/// Returns, in ascending order, the fragments that can contain rows satisfying all predicates. An OR is reduced branch
+/// by branch, which is more precise than using the union of its domains.
 pub(crate) fn reduce(table: &Table, filters: &[Expr]) -> Vec<usize> {
     let conjuncts: Vec<&Expr> = filters.iter().flat_map(|f| split(f, Operator::And)).collect();
     let mut kept = table.reduce(&domains(table, filters));
@@ -110,7 +110,8 @@ pub(crate) fn reduce(table: &Table, filters: &[Expr]) -> Vec<usize> {
     kept
 }
 
-/// `column <> a`, `column NOT IN (a, b)`: the values that a row cannot have (nor NULL, for which the comparison is not true).
+/// Returns the column and the values excluded by `column <> a` or `column NOT IN (a, b)`. NULL is implicitly excluded
+/// too, because the comparison is not true for it.
 fn exclusion(table: &Table, expr: &Expr) -> Option<(ColumnId, Vec<Value>)> {
     match expr {
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::NotEq, right }) => {
@@ -131,7 +132,7 @@ fn exclusion(table: &Table, expr: &Expr) -> Option<(ColumnId, Vec<Value>)> {
     }
 }
 
-/// Whether all rows of a list fragment have excluded values.
+/// Returns true if all values of a list fragment are excluded.
 fn is_excluded(table: &Table, at: usize, column: ColumnId, excluded: &[Value]) -> bool {
     match (&table.fragmentation, &table.fragments[at].bounds) {
         (Fragmentation::List(c), FragmentBounds::List(values)) if *c == column => {
@@ -141,7 +142,7 @@ fn is_excluded(table: &Table, at: usize, column: ColumnId, excluded: &[Value]) -
     }
 }
 
-/// One comparison of a column with constants.
+/// Returns the domain for a single comparison of a column with constants.
 fn simple(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
     let found = |column: usize, domain| Some((table.columns[column].id, domain));
     let truth = |column: usize, value: bool| {
@@ -181,7 +182,7 @@ fn simple(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
             };
             let (ty, scalar) = (&table.columns[column].ty, literal(constant)?);
             if scalar.is_null() {
-                // IS DISTINCT FROM and its like can be true of NULL.
+                // Operators such as IS DISTINCT FROM can be true for NULL.
                 return found(column, Domain::Values(vec![])).filter(|_| op.returns_null_on_null());
             }
             if op == Operator::Eq {
@@ -201,7 +202,8 @@ fn simple(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
     }
 }
 
-/// Position of the column that an expression is; casts to a wider integer keep its order and its values.
+/// Returns the column's position if the expression is a column reference. Looks through widening integer casts, which
+/// preserve order and values.
 pub(super) fn column_of(table: &Table, expr: &Expr) -> Option<usize> {
     match expr {
         Expr::Column(c) => table.position_of(&c.name),
@@ -221,7 +223,7 @@ pub(super) fn column_of(table: &Table, expr: &Expr) -> Option<usize> {
     }
 }
 
-/// The constant that an expression is.
+/// Returns the expression's value if it is a constant.
 fn literal(expr: &Expr) -> Option<ScalarValue> {
     match expr {
         Expr::Literal(value, _) => Some(value.clone()),
@@ -231,8 +233,9 @@ fn literal(expr: &Expr) -> Option<ScalarValue> {
     }
 }
 
-/// The column's value that equals the constant: `Some(None)`: no value of the column can; `None`: not known.
-#[expect(clippy::option_option, reason = "unknown and impossible are different answers")]
+/// Returns the value of type `ty` that equals the constant. `Some(None)` means that no value can equal it, and `None`
+/// means unknown.
+#[expect(clippy::option_option, reason = "unknown and impossible are different results")]
 pub(super) fn membership(scalar: &ScalarValue, ty: &SqlType) -> Option<Option<Value>> {
     if scalar.is_null() {
         return Some(None);
@@ -260,7 +263,7 @@ fn integer(scalar: &ScalarValue) -> Option<i64> {
     })
 }
 
-/// A constant as a value of a column's type, if it is one without any loss.
+/// Converts a constant to a value of type `ty`, if the conversion is lossless.
 pub(crate) fn convert(scalar: &ScalarValue, ty: &SqlType) -> Option<Value> {
     if scalar.is_null() {
         return None;
@@ -285,7 +288,7 @@ pub(crate) fn convert(scalar: &ScalarValue, ty: &SqlType) -> Option<Value> {
     rows::value_at(&scalar.to_array().ok()?, 0, ty).ok()
 }
 
-/// Adds what is known of a column: the intersection with what was known.
+/// Intersects the column's current domain with `domain`.
 pub(crate) fn narrow(domains: &mut Domains, column: ColumnId, domain: Domain) {
     match domains.iter_mut().find(|(c, _)| *c == column) {
         Some((_, known)) => {
@@ -307,7 +310,7 @@ fn meet(a: &Domain, b: &Domain) -> Domain {
     }
 }
 
-/// The narrower of two bounds; `wanted` is how the narrower compares with the other.
+/// Returns the tighter of two bounds. `wanted` is how the tighter bound compares with the other.
 fn tighter(a: &Bound<Value>, b: &Bound<Value>, wanted: Ordering) -> Bound<Value> {
     match (a, b) {
         (Bound::Unbounded, other) | (other, Bound::Unbounded) => other.clone(),
@@ -315,13 +318,13 @@ fn tighter(a: &Bound<Value>, b: &Bound<Value>, wanted: Ordering) -> Bound<Value>
             Some(Ordering::Equal) if matches!(b, Bound::Excluded(_)) => b.clone(),
             Some(order) if order == wanted || order == Ordering::Equal => a.clone(),
             Some(_) => b.clone(),
-            // Values that cannot be compared: either alone is a necessary condition.
+            // The values are not comparable. Either bound alone is still a necessary condition.
             None => a.clone(),
         },
     }
 }
 
-/// A domain that holds both; `None`: nothing is known then.
+/// Returns a domain that contains both domains, or `None` if the column is then unconstrained.
 fn join(a: Domain, b: Domain) -> Option<Domain> {
     match (a, b) {
         (Domain::Values(mut x), Domain::Values(y)) => {

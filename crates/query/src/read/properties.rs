@@ -1,9 +1,12 @@
-//! What DataFusion knows of the rows of an input (their order, constants, equal columns), as far as it holds for the rows of the node above.
+//! Hides the properties of an input (ordering, constants, equivalent columns) that do not hold for the output of its
+//! parent node.
 //!
-//! DataFusion 55 takes all of it over. An outer join and a grouping set put NULL where a constant was: equal groups would come twice, and an
-//! `ORDER BY` would be taken for done. And the order of a join's first input begins anew for each row of the second.
+//! DataFusion 55 propagates all of them. But an outer join or a grouping set can replace a constant with NULL, which
+//! leads to duplicate groups or a skipped `ORDER BY`. Also, the order of a join's first input restarts for each row of
+//! the second.
 //!
-//! Invariant: from the choice of the joins' sides on, those nodes have inputs of which nothing is known that does not hold above them.
+//! Invariant: after join selection, the inputs of these nodes report only properties that also hold for the node's
+//! output.
 
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{JoinType, Result, Statistics};
@@ -25,14 +28,15 @@ use datafusion::physical_plan::{
 use std::fmt;
 use std::sync::Arc;
 
-/// What is true of an input's rows and not of the rows above.
+/// The properties of an input that do not hold for its parent's output.
 #[derive(Clone, Copy, Debug)]
 enum Lost {
     Order,
     Everything,
 }
 
-/// To be run right after the sides of joins are chosen: all that use the properties come later.
+/// The rule that hides invalid input properties. It must run directly after join selection, before any rule that uses
+/// the properties.
 #[derive(Debug)]
 pub(super) struct LoseProperties;
 
@@ -62,7 +66,7 @@ impl PhysicalOptimizerRule for LoseProperties {
     }
 }
 
-/// For each input of a node.
+/// Returns the properties to hide for each input of a node.
 fn lost(node: &Arc<dyn ExecutionPlan>) -> Vec<Option<Lost>> {
     let join = node.downcast_ref::<HashJoinExec>().map(HashJoinExec::join_type);
     if let Some(join) = join.or_else(|| node.downcast_ref::<NestedLoopJoinExec>().map(NestedLoopJoinExec::join_type)) {
@@ -71,7 +75,7 @@ fn lost(node: &Arc<dyn ExecutionPlan>) -> Vec<Option<Lost>> {
             JoinType::Left => vec![None, Some(Lost::Everything)],
             JoinType::Right => vec![Some(Lost::Everything), None],
             JoinType::Full => vec![Some(Lost::Everything); 2],
-            // Rows of one input alone.
+            // The other join types return rows of only one input.
             _ => vec![],
         };
     }
@@ -79,7 +83,7 @@ fn lost(node: &Arc<dyn ExecutionPlan>) -> Vec<Option<Lost>> {
     if sets { vec![Some(Lost::Everything)] } else { vec![] }
 }
 
-/// The rows of its input, of which less is known.
+/// A pass-through node that hides some properties of its input.
 #[derive(Clone, Debug)]
 pub(super) struct InputExec {
     input: Arc<dyn ExecutionPlan>,
@@ -109,7 +113,7 @@ impl DisplayAs for InputExec {
     }
 }
 
-/// All but the properties are those of the input.
+/// Delegates everything except the properties to the input.
 impl ExecutionPlan for InputExec {
     fn name(&self) -> &'static str {
         "InputExec"
@@ -134,7 +138,7 @@ impl ExecutionPlan for InputExec {
     fn with_new_children(self: Arc<Self>, inputs: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         let inputs =
             inputs.into_iter().map(|input| Arc::new(InputExec::new(input, self.lost)) as Arc<dyn ExecutionPlan>);
-        inputs.last().ok_or_else(|| datafusion::common::internal_datafusion_err!("an input without a plan"))
+        inputs.last().ok_or_else(|| datafusion::common::internal_datafusion_err!("InputExec requires an input plan"))
     }
 
     fn apply_expressions(

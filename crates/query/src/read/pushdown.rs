@@ -1,15 +1,18 @@
-//! Filters and projections that are pushed down a physical plan, only where names and positions cannot lead them astray.
+//! Safe variants of DataFusion's physical filter and projection pushdown.
 //!
-//! DataFusion 55 pushes a filter through a physical node by looking its columns up by *name* in the node's input. Where an input has two
-//! columns of one name, as joins of tables that both have an `id` do, the filter ends up on the first of them, and rows
-//! are lost or kept wrongly. (Its joins look at positions themselves, but what they pass on goes by name in the nodes below.)
+//! DataFusion 55 pushes a filter through a physical node by looking up its columns by *name* in the node's input. If
+//! the input has two columns with the same name, as in a join of two tables that both have an `id`, the filter is
+//! applied to the first one and returns wrong rows. (Joins resolve columns by position, but the nodes below them
+//! resolve by name.)
 //!
-//! And it exchanges a projection with the filter below as if the filter gave the columns that it reads. Where the filter has a projection of its
-//! own, the columns meant are others, and what comes of it is an internal error or, where names repeat, another column's values.
+//! DataFusion also swaps a projection with the filter below it, assuming that the filter outputs its input columns. If
+//! the filter has an embedded projection, the column positions are wrong. The result is an internal error or, if names
+//! repeat, the values of another column.
 //!
-//! Invariants: when projections are pushed, no filter has one of its own. A filter is pushed only inside a part of the plan in which no
-//! node's output names a column twice. Predicates of the query have been pushed by the logical optimizer, which knows tables; what is
-//! pushed here are the filters that joins and top-k make while they run.
+//! Invariants: no filter has an embedded projection while projections are pushed down. A filter is pushed down only
+//! within a subtree where no node has duplicate output column names. The logical optimizer, which tracks table
+//! qualifiers, has already pushed down the query's predicates. This module only pushes the dynamic filters that joins
+//! and top-k build at run time.
 
 use super::properties::LoseProperties;
 use datafusion::common::Result;
@@ -27,13 +30,14 @@ use datafusion::physical_plan::{ExecutionPlan, replace_children_if_necessary};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// DataFusion's rules, with these in the place of its own pushing of filters and projections, and `LoseProperties`.
+/// Returns DataFusion's physical rules, with filter and projection pushdown replaced by the safe variants and
+/// `LoseProperties` added.
 pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let post = FilterPushdown::new_post_optimization();
     let (before, after) = (FilterPushdown::new().name().to_owned(), post.name().to_owned());
     let safe: Arc<dyn PhysicalOptimizerRule + Send + Sync> = Arc::new(NamedPushdown(post));
     let mut rules = PhysicalOptimizer::new().rules;
-    // Fragments take no predicates in the first of the two passes.
+    // Fragment scans accept no predicates in the first of the two passes, so remove it.
     rules.retain(|rule| rule.name() != before || rule.name() == after);
     for rule in rules.iter_mut().filter(|r| r.name() == after) {
         *rule = safe.clone();
@@ -48,7 +52,7 @@ pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     rules
 }
 
-/// That a plan reads much. For a few rows, projections take less time where they are than pushing them.
+/// A marker for plans that read many rows. For small plans, projection pushdown costs more than it saves.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadsMuch;
 
@@ -74,7 +78,7 @@ impl PhysicalOptimizerRule for UnfoldedPushdown {
     }
 }
 
-/// A filter without a projection of its own, which comes after it instead.
+/// Moves a filter's embedded projection into a separate node above it.
 fn unfolded(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(filter) = plan.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(plan)) };
     let Some(projection) = filter.projection() else { return Ok(Transformed::no(plan)) };
@@ -97,7 +101,7 @@ impl NamedPushdown {
     }
 }
 
-/// Whether no node from here on down names a column twice.
+/// Returns true if no node in this subtree has duplicate output column names.
 fn unambiguous(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let schema = plan.schema();
     let mut names = HashSet::with_capacity(schema.fields().len());

@@ -1,9 +1,10 @@
-//! Scalar subqueries without a row are NULL, also those of a column that never is.
+//! Makes scalar subqueries nullable. A subquery that returns no row is NULL, even if its column is NOT NULL.
 //!
-//! DataFusion says of such a subquery what it knows of its column, and takes `(SELECT id FROM t) IS NULL` for false where `id` is a key, whether or not `t` has a row. So
-//! the column goes through a function of which no more is known than that it may be NULL.
+//! DataFusion gives the subquery the nullability of its column. It therefore simplifies `(SELECT id FROM t) IS NULL` to
+//! false if `id` is a key, even when `t` is empty. This rule wraps the column in an opaque function with a nullable
+//! result.
 //!
-//! Invariant: what is left as it was gives exactly one row.
+//! Invariant: a non-nullable subquery is left unchanged only if it returns exactly one row.
 
 use super::error::external;
 use crate::expressions;
@@ -19,7 +20,7 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::AnalyzerRule;
 use std::sync::{Arc, LazyLock};
 
-/// The rule.
+/// The analyzer rule that makes scalar subqueries nullable.
 #[derive(Debug)]
 pub(super) struct ScalarsMayBeNull;
 
@@ -68,7 +69,7 @@ fn has_one_row(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Its argument, which may be NULL.
+/// An identity function whose result is nullable.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct OrNull {
     signature: Signature,
@@ -76,7 +77,7 @@ struct OrNull {
 
 impl OrNull {
     fn new() -> Self {
-        // Of a volatile function nothing is concluded from a constant argument.
+        // Volatile, so that the optimizer does not fold calls with a constant argument.
         OrNull { signature: Signature::any(1, Volatility::Volatile) }
     }
 }
@@ -105,5 +106,5 @@ impl ScalarUDFImpl for OrNull {
 }
 
 fn missing() -> datafusion::error::DataFusionError {
-    external(Error::internal("a function of one argument was called without it"))
+    external(Error::internal("function atoll_or_null requires an argument"))
 }

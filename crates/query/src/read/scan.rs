@@ -1,8 +1,8 @@
-//! The scan of a table's fragments: one partition for each.
+//! The physical scan of a table's fragments, with one partition per fragment.
 //!
-//! Invariants: a partition gives the rows of one fragment that lie in the access path's ranges, in its order (backwards when
-//! reversed), at most `limit` of them; rows that a dynamic filter rejects are left out, which is sound because whoever made the filter
-//! drops them anyway. What a partition gives has been shipped from the fragment's site, and is counted.
+//! Invariants: a partition returns the rows of one fragment that are within the access path's ranges, in index order
+//! (or reverse order), up to `limit`. Rows rejected by a dynamic filter are omitted, which is safe because the operator
+//! that built the filter would discard them anyway. All returned rows are counted as shipped from the fragment's site.
 
 use super::access::Access;
 use super::error::external;
@@ -41,18 +41,18 @@ use std::sync::{Arc, OnceLock};
 pub(crate) struct ScanPart {
     /// The fragment.
     pub(crate) fragment: FragmentRef,
-    /// The site whose copy is read.
+    /// The site whose replica is read.
     pub(crate) site: SiteId,
-    /// Its size.
+    /// The fragment's size statistics.
     pub(crate) statistics: FragmentStatistics,
 }
 
-/// Who reads the rows.
+/// The handle through which a scan reads rows.
 #[derive(Clone)]
 pub(crate) enum Reader {
-    /// A transaction, at the copies that it has chosen.
+    /// A transaction, which chooses the replicas to read.
     Transaction(Arc<dyn Transaction>),
-    /// Its part at one site: of each part this copy.
+    /// A transaction's branch at one site, with the replica to read for each scan part.
     Branch(Arc<dyn Branch>, Arc<[Replica]>),
 }
 
@@ -71,16 +71,16 @@ pub(crate) struct FragmentScanExec {
     reader: Reader,
     parts: Arc<[ScanPart]>,
     columns: Vec<usize>,
-    /// For each of them, how many values it has at most, where that is known; empty: nowhere.
+    /// An upper bound on the number of distinct values in each column, where known. Empty if none is known.
     distinct: Arc<[Option<u64>]>,
-    /// What the query's own conditions say of the columns.
+    /// The column domains derived from the query's predicates.
     domains: Arc<Domains>,
     access: Access,
     reverse: bool,
     limit: Option<usize>,
     batch_size: usize,
     filters: Vec<Arc<dyn PhysicalExpr>>,
-    /// The way to the rows that filters asked for, once one was taken.
+    /// The access path chosen for dynamic filter lookups, once one has been used.
     looked_up: Arc<OnceLock<Access>>,
     metrics: ExecutionPlanMetricsSet,
     properties: Arc<PlanProperties>,
@@ -93,7 +93,7 @@ impl fmt::Debug for FragmentScanExec {
 }
 
 impl FragmentScanExec {
-    /// A scan; `parts` is not empty.
+    /// Creates a scan. `parts` must not be empty.
     pub(crate) fn new(
         reader: Reader,
         parts: Arc<[ScanPart]>,
@@ -121,22 +121,22 @@ impl FragmentScanExec {
         }
     }
 
-    /// The same, with how many values each column has at most.
+    /// Sets the upper bound on the number of distinct values in each column.
     pub(crate) fn with_distinct(self, distinct: Arc<[Option<u64>]>) -> Self {
         FragmentScanExec { distinct, ..self }
     }
 
-    /// The same, with what the query's conditions say of the columns: rows that a join looks for can be found by it.
+    /// Sets the column domains from the query's predicates, which help choose an access path for join lookups.
     pub(crate) fn with_domains(self, domains: Domains) -> Self {
         FragmentScanExec { domains: Arc::new(domains), ..self }
     }
 
-    /// What is scanned.
+    /// Returns the fragments to scan.
     pub(crate) fn parts(&self) -> &[ScanPart] {
         &self.parts
     }
 
-    /// Rows and bytes shipped by each partition so far.
+    /// Returns the rows and bytes that a partition has shipped so far.
     pub(crate) fn shipped(&self, partition: usize) -> (usize, usize) {
         let metrics = self.metrics.clone_inner();
         let of = |name: &str| {
@@ -149,12 +149,12 @@ impl FragmentScanExec {
         (of("shipped_rows"), of("shipped_bytes"))
     }
 
-    /// Rows and bytes shipped so far.
+    /// Returns the rows and bytes that all partitions have shipped so far.
     pub(crate) fn total_shipped(&self) -> (usize, usize) {
         (0..self.parts.len()).map(|p| self.shipped(p)).fold((0, 0), |(a, b), (c, d)| (a + c, b + d))
     }
 
-    /// The order that is followed, in words.
+    /// Describes the index or key that the scan uses, for EXPLAIN.
     pub(crate) fn path(&self) -> Option<String> {
         self.path_of(&self.access)
     }
@@ -178,7 +178,7 @@ impl FragmentScanExec {
         ScanRequest { columns, index, range, reverse, limit, batch_size }
     }
 
-    /// The rows along the access path.
+    /// Scans a partition using the planned access path.
     fn whole(&self, partition: usize) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let part = &self.parts[partition];
         let forward = self.access.ranges.iter();
@@ -191,7 +191,7 @@ impl FragmentScanExec {
         Ok(all.map_err(external).boxed())
     }
 
-    /// The rows that the filters ask for, if they are few, or all.
+    /// Looks up the rows that the dynamic filters select if there are few. Otherwise uses the planned access path.
     async fn narrowed(&self, partition: usize) -> Result<BoxStream<'static, Result<RecordBatch>>> {
         let part = &self.parts[partition];
         let (table, rows) = (&part.fragment.table, part.statistics.rows);
@@ -212,10 +212,10 @@ impl FragmentScanExec {
         let sum = |f: fn(&FragmentStatistics) -> u64| parts.iter().map(|p| f(&p.statistics)).sum::<u64>();
         let (mut rows, bytes) = (sum(|s| s.rows) as usize, sum(|s| s.bytes) as usize);
         let all = self.parts[0].fragment.table.columns.len().max(1);
-        // The columns read, as a share of the row.
+        // Scale by the fraction of columns that are read.
         let mut bytes = bytes * self.columns.len() / all;
         if self.access.equal > 0 {
-            // An equality on a leading column: few rows for each of the values.
+            // With an equality on a leading column, assume few rows for each value.
             let guess = self.access.ranges.len() * (rows / 100).max(1);
             bytes = bytes.checked_div(rows).unwrap_or(0) * guess.min(rows);
             rows = rows.min(guess);
@@ -253,7 +253,8 @@ fn properties(
         Some(index) => &index.columns,
         None => &table.key,
     };
-    // As far as the columns are read and Arrow sorts their type as the store does (floats: -0 and NaN differ; arrays are left out).
+    // The ordering covers the leading key columns that are read and that Arrow sorts as the store does. That excludes
+    // floats (-0 and NaN differ) and arrays.
     let ordering = order.iter().map_while(|id| {
         let position = table.position(*id)?;
         let at = columns.iter().position(|c| *c == position)?;
@@ -334,7 +335,7 @@ impl ExecutionPlan for FragmentScanExec {
         let all = if self.filters.is_empty() {
             self.whole(partition)?
         } else {
-            // Begun with the first row that is wanted: a join has read its other side by then.
+            // Start the scan on the first poll, when the join has already read its build side.
             let scan = self.clone();
             stream::once(async move { scan.narrowed(partition).await }).try_flatten().boxed()
         };
@@ -370,7 +371,7 @@ impl ExecutionPlan for FragmentScanExec {
     }
 
     fn with_fetch(&self, limit: Option<usize>) -> Option<Arc<dyn ExecutionPlan>> {
-        // A dynamic filter may drop rows that a limit has counted.
+        // A dynamic filter could discard rows that already counted toward the limit.
         if !self.filters.is_empty() {
             return None;
         }
@@ -388,8 +389,9 @@ impl ExecutionPlan for FragmentScanExec {
         _: &ConfigOptions,
     ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
         let count = pushed.parent_filters.len();
-        // Static predicates stay above (they were used for reduction and ranges); filters that grow during execution are applied
-        // here, at the site, before rows are shipped. With a limit they would change which rows are counted.
+        // Static predicates stay above the scan, because they were already used for reduction and key ranges. Dynamic
+        // filters are applied here, before rows are shipped. With a limit, they would change which rows count toward
+        // it.
         if !matches!(phase, FilterPushdownPhase::Post) || self.limit.is_some() {
             return Ok(FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::No; count]));
         }
@@ -401,7 +403,7 @@ impl ExecutionPlan for FragmentScanExec {
     }
 }
 
-/// A batch with the plan's schema and without the rows that a filter rejects.
+/// Applies the plan's schema and the dynamic filters to a batch.
 fn keep(batch: &RecordBatch, schema: &SchemaRef, filters: &[Arc<dyn PhysicalExpr>]) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     let mut batch = RecordBatch::try_new_with_options(schema.clone(), batch.columns().to_vec(), &options)
@@ -413,7 +415,7 @@ fn keep(batch: &RecordBatch, schema: &SchemaRef, filters: &[Arc<dyn PhysicalExpr
         let mask = filter.evaluate(&batch)?.into_array(batch.num_rows())?;
         let mask = mask
             .as_boolean_opt()
-            .ok_or_else(|| DataFusionError::Internal("a filter that is not boolean".to_owned()))?;
+            .ok_or_else(|| DataFusionError::Internal("dynamic filter did not return a boolean".to_owned()))?;
         if mask.true_count() < batch.num_rows() {
             batch = filter_record_batch(&batch, mask)?;
         }

@@ -1,6 +1,6 @@
-//! How much a plan reads: what reads little is planned for one task, which is quicker than to spread it.
+//! Estimates how many rows a plan reads. A plan that reads few rows runs faster as a single task than in parallel.
 //!
-//! Invariant: a wrong guess costs time alone.
+//! Invariant: a wrong estimate affects only performance.
 
 use super::access::Access;
 use super::localize::table_of;
@@ -11,18 +11,18 @@ use atoll_model::Table;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{LogicalPlan, TableScan};
 
-/// Rows that one task reads as quickly as several, which have to be started, fed and gathered.
+/// Row count up to which one task is as fast as several, given the cost of starting tasks and exchanging data.
 const LITTLE: u64 = 1 << 16;
-/// Of a table's rows, the share that a value of an index is taken to have: people index what tells rows apart.
+/// One index value is assumed to match one in this many rows, because indexed columns are usually selective.
 const SHARE_OF_A_VALUE: u64 = 1000;
 
-/// Whether a localized plan reads few rows.
+/// Returns true if a localized plan reads few rows.
 pub(super) fn reads_little(plan: &LogicalPlan) -> bool {
     let mut left = LITTLE;
     let walked = plan.apply_with_subqueries(|node| {
         let rows = match node {
             LogicalPlan::TableScan(scan) => rows(scan),
-            // Every row with every other.
+            // A join without equality conditions compares all pairs of rows.
             LogicalPlan::Join(join) if join.on.is_empty() => None,
             LogicalPlan::RecursiveQuery(_) | LogicalPlan::Unnest(_) | LogicalPlan::Extension(_) => None,
             _ => Some(0),
@@ -38,7 +38,7 @@ pub(super) fn reads_little(plan: &LogicalPlan) -> bool {
     matches!(walked, Ok(TreeNodeRecursion::Continue))
 }
 
-/// Rows that a scan reads; `None`: nobody knows.
+/// Estimates the rows that a scan reads. Returns `None` if unknown.
 fn rows(scan: &TableScan) -> Option<u64> {
     if is_system(scan) {
         return Some(0);
@@ -49,12 +49,12 @@ fn rows(scan: &TableScan) -> Option<u64> {
     Some(rows_found(&table.table, scan, bound.fragments.iter().map(of).sum()))
 }
 
-/// Rows that are read of a table with so many.
+/// Estimates the rows that a scan reads from a table with `rows` rows.
 pub(super) fn rows_found(table: &Table, scan: &TableScan, rows: u64) -> u64 {
     rows_along(&Access::choose(table, &predicate::domains(table, &scan.filters), rows), rows)
 }
 
-/// Rows that an access path leads to, of so many.
+/// Estimates the rows that an access path selects out of `rows`.
 pub(super) fn rows_along(access: &Access, rows: u64) -> u64 {
     match access.equal {
         0 => rows,

@@ -1,8 +1,8 @@
-//! A table as DataFusion sees it.
+//! The DataFusion table provider for Atoll tables.
 //!
-//! Invariant: a plan holds *unbound* tables ([`AtollTable::bound`] is `None`), so it can be kept and used again by other
-//! transactions; localization replaces them by bound ones, which know their transaction and the fragments that were kept. An unbound
-//! table cannot be scanned.
+//! Invariant: a plan holds *unbound* tables ([`AtollTable::bound`] is `None`), so it can be cached and reused by other
+//! transactions. Localization replaces them with bound tables, which have a transaction and the fragments that remain
+//! after reduction. An unbound table cannot be scanned.
 
 use super::access::Access;
 use super::error::external;
@@ -20,29 +20,30 @@ use datafusion::physical_plan::empty::EmptyExec;
 use std::fmt;
 use std::sync::Arc;
 
-/// What a bound table knows more than an unbound one.
+/// The execution state that localization adds to a table.
 #[derive(Clone)]
 pub(crate) struct Binding {
-    /// The transaction that reads.
+    /// The transaction that reads the table.
     pub(crate) txn: Arc<dyn Transaction>,
-    /// Where statistics come from.
+    /// The source of fragment statistics.
     pub(crate) cluster: Arc<dyn Cluster>,
     /// Positions of the fragments to read.
     pub(crate) fragments: Vec<usize>,
-    /// The site at which all of them are read, if that answers queries.
+    /// The site at which all fragments are read, if it accepts queries.
     pub(crate) at: Option<SiteId>,
 }
 
 /// A table, or one of its declared fragments.
 #[derive(Clone)]
 pub(crate) struct AtollTable {
-    /// Its definition.
+    /// The table definition.
     pub(crate) table: Arc<Table>,
-    /// Positions of the fragments that are meant, where one was named in place of the table: it, and the buckets of keys within its bounds.
+    /// If the query names a fragment instead of the table, the positions of that fragment and of the salted-key buckets
+    /// within its bounds.
     pub(crate) fragments: Option<Vec<usize>>,
-    /// Positions of the columns that can be seen.
+    /// Positions of the visible columns.
     pub(crate) visible: Arc<[usize]>,
-    /// What localization found.
+    /// The binding set by localization.
     pub(crate) bound: Option<Binding>,
     schema: SchemaRef,
 }
@@ -57,7 +58,7 @@ impl fmt::Debug for AtollTable {
 }
 
 impl AtollTable {
-    /// An unbound table.
+    /// Creates an unbound table.
     pub(crate) fn new(table: Arc<Table>, fragment: Option<usize>, show_hidden: bool) -> Self {
         let visible: Arc<[usize]> =
             (0..table.columns.len()).filter(|p| show_hidden || !table.columns[*p].hidden).collect();
@@ -70,23 +71,23 @@ impl AtollTable {
         AtollTable { table, fragments, visible, bound: None, schema }
     }
 
-    /// The same, bound.
+    /// Returns a bound copy of this table.
     pub(crate) fn bind(&self, binding: Binding) -> Self {
         AtollTable { bound: Some(binding), ..self.clone() }
     }
 
-    /// Positions of the fragments that are read, one at least, and the site that answers queries over them.
+    /// Returns the positions of the fragments to read (at least one) and the site that can run queries over them.
     pub(crate) fn copies(&self) -> Option<(&[usize], SiteId)> {
         let binding = self.bound.as_ref()?;
         Some((binding.fragments.as_slice(), binding.at?)).filter(|(fragments, _)| !fragments.is_empty())
     }
 
-    /// Positions of all fragments that the name stands for.
+    /// Returns the positions of all fragments that the name refers to.
     pub(crate) fn all_fragments(&self) -> Vec<usize> {
         self.fragments.clone().unwrap_or_else(|| (0..self.table.fragments.len()).collect())
     }
 
-    /// The fragments that can hold rows for which the predicates are true.
+    /// Returns the fragments that can contain rows satisfying the predicates.
     pub(crate) fn reduce(&self, filters: &[Expr]) -> Vec<usize> {
         let mut kept = predicate::reduce(&self.table, filters);
         if let Some(meant) = &self.fragments {
@@ -150,8 +151,8 @@ impl TableProvider for AtollTable {
 }
 
 impl AtollTable {
-    /// How many values a column has at most, as its foreign key tells: those of the parent's rows. It lets the planner see that a join
-    /// over it keeps all rows. `None`: nothing is known.
+    /// Returns an upper bound on the distinct values of a foreign key column: the parent's row count. This lets the
+    /// planner see that a join on the column keeps all rows. Returns `None` if there is no such foreign key.
     fn distinct(
         &self,
         column: usize,
@@ -163,7 +164,8 @@ impl AtollTable {
         let key = self.table.foreign_keys.iter().find(|key| key.columns == [id])?;
         let catalog = txn.catalog();
         let parent = catalog.tables.get(&key.parent)?;
-        // The parent's fragments with which these are co-located; of another parent, or one with full copies, all.
+        // Count only the parent fragments that are colocated with these. For any other parent, or a fully replicated
+        // one, count all fragments.
         let beside: Vec<FragmentId> = fragments
             .iter()
             .filter_map(|at| match self.table.fragments[*at].bounds {

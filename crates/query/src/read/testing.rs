@@ -1,4 +1,4 @@
-//! A node in memory, for tests of this module: fragments are sorted vectors, a transaction reads them and writes nothing.
+//! An in-memory cluster for this module's tests. Fragments are sorted vectors, and transactions are read-only.
 
 use crate::rows;
 use atoll_macros::dyn_async;
@@ -27,7 +27,7 @@ use std::collections::HashMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// A table under construction.
+/// A builder for a test table.
 pub(super) struct Define {
     name: String,
     columns: Vec<(String, SqlType)>,
@@ -38,7 +38,7 @@ pub(super) struct Define {
 }
 
 impl Define {
-    /// The first column is the primary key.
+    /// Starts a table definition. The first column is the primary key.
     pub(super) fn new(name: &str, columns: &[(&str, SqlType)]) -> Self {
         Define {
             name: name.into(),
@@ -55,7 +55,7 @@ impl Define {
         self.bounds = bounds.into_iter().enumerate().map(|(i, b)| (format!("{}_{i}", self.name), b, at(i))).collect();
         self
     }
-    /// A foreign key to another table's key.
+    /// Adds a foreign key to another table's primary key.
     pub(super) fn refers(mut self, at: usize, parent: RelationId) -> Self {
         self.foreign_keys.push(ForeignKey {
             name: format!("{}_{at}_fkey", self.name),
@@ -82,7 +82,7 @@ pub(super) fn column(n: usize) -> ColumnId {
     ColumnId(n as u16 + 1)
 }
 
-/// The node.
+/// An in-memory implementation of `Cluster`.
 #[derive(Default)]
 pub(super) struct Memory {
     catalog: Option<Arc<Catalog>>,
@@ -90,7 +90,7 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Adds a table and its rows; parents before children.
+    /// Adds a table and its rows. Parent tables must be added before their children.
     pub(super) fn add(&mut self, define: Define, rows: Vec<Row>) -> RelationId {
         let mut catalog = self.catalog.take().map_or_else(Catalog::initial, |c| c.as_ref().clone());
         for (id, name) in [(1, "one"), (2, "two"), (3, "three")] {

@@ -1,4 +1,5 @@
-//! The same questions over several ways to split the same rows: the answers must not differ; and what EXPLAIN says of them.
+//! Runs the same queries over different fragmentations of the same rows. Checks that the results are equal, and checks
+//! the EXPLAIN output.
 
 use super::testing::{Define, Memory, column, hash};
 use super::{Engine, ExplainOptions, Workspace, WorkspaceOptions, map_error};
@@ -254,7 +255,7 @@ async fn reduction() {
     assert!(header(&range, "SELECT * FROM users WHERE uid < 10").await[0].contains("1 of 2"));
 }
 
-/// How many joins are made, and what the first of them holds in its hash table.
+/// Returns the number of hash joins in the plan, and the build input of the first one.
 async fn joins(world: &World, sql: &str) -> (usize, String) {
     let lines = world.explain(sql, false).await;
     let joins: Vec<usize> = (0..lines.len()).filter(|at| lines[*at].contains("HashJoinExec")).collect();
@@ -275,11 +276,11 @@ async fn co_located_joins_run_fragment_by_fragment() {
         ("SELECT * FROM users u FULL JOIN reads r ON u.uid = r.uid AND r.secs < u.age", 4),
         ("SELECT * FROM users WHERE uid IN (SELECT uid FROM reads WHERE secs > 3)", 4),
         ("SELECT * FROM (SELECT uid AS k FROM users WHERE age > 3) u JOIN (SELECT uid AS k FROM reads) r USING (k)", 4),
-        // Rows of other fragments match as well.
+        // Rows in other fragments can also match.
         ("SELECT * FROM users u JOIN reads r ON u.uid = r.rid", 1),
         ("SELECT * FROM users u LEFT JOIN reads r ON u.uid IS NOT DISTINCT FROM r.uid", 1),
         ("SELECT * FROM users u JOIN reads r ON u.uid = r.uid AND u.region = 'Lima'", 1),
-        // A NULL anywhere decides.
+        // A NULL in any fragment affects the whole result.
         ("SELECT * FROM users WHERE uid NOT IN (SELECT aid FROM reads)", 1),
     ];
     for (sql, expected) in cases {
@@ -288,7 +289,8 @@ async fn co_located_joins_run_fragment_by_fragment() {
     assert_eq!(joins(&world(Layout::Hash), "SELECT * FROM users u JOIN reads r ON u.uid = r.uid").await.0, 3);
 }
 
-/// The foreign key tells that the join with users keeps all reads; so the few articles make the hash table.
+/// The foreign key shows that the join with `users` keeps all of `reads`, so the small `articles` table is the build
+/// side.
 #[tokio::test]
 async fn the_smaller_side_is_held() {
     let sql = "SELECT * FROM reads r JOIN users u ON u.uid = r.uid JOIN articles a ON a.aid = r.aid";
@@ -326,9 +328,9 @@ async fn errors_have_their_states() {
     let mut wrong = vec![];
     for (sql, kind) in cases {
         match one.query(sql).await {
-            Ok(rows) => wrong.push(format!("{sql}: gave {} rows, wanted {kind}", rows.len())),
+            Ok(rows) => wrong.push(format!("{sql}: returned {} rows, expected {kind}", rows.len())),
             Err(e) if e.kind() == kind => {}
-            Err(e) => wrong.push(format!("{sql}: {} {e}, wanted {kind}", e.kind())),
+            Err(e) => wrong.push(format!("{sql}: {} {e}, expected {kind}", e.kind())),
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));

@@ -1,6 +1,7 @@
-//! What all queries of a process share: memory, space to spill, rules and functions.
+//! Resources shared by all queries in a process: memory, spill space, planner rules and functions.
 //!
-//! Invariant: memory of all queries together is bounded by one pool, beyond which sorts, joins and aggregates spill to disk or fail with 53200.
+//! Invariant: a single pool bounds the total memory of all queries. When it is exhausted, sorts, joins and aggregates
+//! spill to disk or fail with SQLSTATE 53200.
 
 use super::apply::{self, ApplySubqueries};
 use super::asked_below::AskedBelow;
@@ -30,21 +31,21 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Filters and joins gather rows to batches of the wanted size before they pass them on. For so few rows in all, they gather less: what comes after the
-/// last row wanted is read in vain.
+/// A plan with a LIMIT of at most this many rows uses smaller batches. Filters and joins fill a whole batch before
+/// emitting it, and rows read beyond the limit are wasted.
 const FEW_ROWS: usize = 256;
 const BATCH_FOR_FEW: usize = 1024;
 
-/// Limits of query execution.
+/// Resource limits for query execution.
 #[derive(Clone, Debug)]
 pub struct WorkspaceOptions {
-    /// Bytes that all queries together may hold in sorts, joins and aggregates.
+    /// Total bytes that the sorts, joins and aggregates of all queries may hold in memory.
     pub memory_limit: usize,
-    /// Where they spill; `None`: the system's directory for temporary files.
+    /// The directory for spill files, or `None` for the system's temporary directory.
     pub spill_dir: Option<PathBuf>,
-    /// Bytes that spilling may take on disk.
+    /// Maximum total size of spill files, in bytes.
     pub spill_size: u64,
-    /// Tasks that one query runs side by side; 0: one for each core.
+    /// Number of parallel tasks per query. 0 means one per core.
     pub parallelism: usize,
     /// Rows per batch.
     pub batch_size: usize,
@@ -62,11 +63,11 @@ impl Default for WorkspaceOptions {
     }
 }
 
-/// Where queries are worked on. Clones are the same.
+/// The shared environment for query execution. Clones share the same resources.
 #[derive(Clone)]
 pub struct Workspace {
     runtime: Arc<RuntimeEnv>,
-    /// Tasks of a query that reads much.
+    /// Number of parallel tasks for a query that reads many rows.
     parallelism: usize,
     /// Rules, functions and configuration, without a catalog.
     pub(super) template: Arc<SessionState>,
@@ -79,10 +80,10 @@ impl fmt::Debug for Workspace {
 }
 
 impl Workspace {
-    /// Room for queries within these limits.
+    /// Creates a workspace with the given limits.
     ///
     /// # Errors
-    /// `Io` when the spill directory cannot be used.
+    /// `Io` if the spill directory cannot be used.
     pub fn new(options: WorkspaceOptions) -> Result<Self> {
         let mode = match options.spill_dir {
             Some(dir) => DiskManagerMode::Directories(vec![dir]),
@@ -106,15 +107,16 @@ impl Workspace {
         let settings = config.options_mut();
         settings.sql_parser.map_string_types_to_utf8view = false;
         settings.sql_parser.parse_float_as_decimal = true;
-        // See `order`.
+        // Keep subquery sorts. See the `order` module.
         settings.sql_parser.enable_subquery_sort_elimination = false;
-        // Statistics count rows only; a scan's order is worth keeping for ORDER BY key LIMIT n.
+        // Statistics only count rows. A scan's order is still useful for `ORDER BY key LIMIT n`.
         settings.optimizer.prefer_existing_sort = false;
-        // While one of several aggregates has seen NULLs alone, DataFusion 55 leaves out the rows that the other does not need.
+        // While one of several aggregates has seen only NULLs, DataFusion 55 wrongly filters out rows that the others
+        // do not need.
         settings.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
-        // DataFusion 55 takes `x IS TRUE` for a value that may be NULL in one of the two plans that it compares.
+        // DataFusion 55 considers `x IS TRUE` nullable in only one of the two schemas that this check compares.
         settings.execution.skip_physical_aggregate_schema_check = true;
-        // So many values of a join's one side are told to those who read the other.
+        // Limit the build-side values that a join passes to its probe side.
         settings.optimizer.hash_join_inlist_pushdown_max_distinct_values = SEMIJOIN_VALUES;
         settings.optimizer.hash_join_inlist_pushdown_max_size = SEMIJOIN_BYTES;
         let mut template = SessionStateBuilder::new_with_default_features()
@@ -134,7 +136,7 @@ impl Workspace {
             .with_physical_optimizer_rules(super::pushdown::rules())
             .build();
         template.register_udf(Arc::new(apply::array_function())).map_err(map_error)?;
-        // PostgreSQL's meaning of operators and literals comes before DataFusion's.
+        // PostgreSQL's semantics for operators and literals take precedence over DataFusion's.
         let mut builder = SessionStateBuilder::new_from_existing(template);
         builder.expr_planners().get_or_insert_with(Vec::new).insert(0, pg::operators());
         builder.analyzer().get_or_insert_default().rules.insert(0, Arc::new(pg::unknown::UnknownLiterals));
@@ -142,10 +144,10 @@ impl Workspace {
         Ok(Workspace { runtime, parallelism, template: Arc::new(template) })
     }
 
-    /// The physical plan of an optimized plan.
+    /// Creates the physical plan for an optimized plan.
     ///
     /// # Errors
-    /// `NotSupported` for what DataFusion cannot run.
+    /// `NotSupported` if DataFusion cannot execute the plan.
     pub(super) async fn physical(&self, state: &SessionState, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
         let spread;
         let state = if reads_little(plan) {
@@ -163,9 +165,10 @@ impl Workspace {
         let planner = state.query_planner();
         let planned = match planner.create_physical_plan(plan, state).await {
             Err(error) => {
-                // DataFusion 55 takes its own sorted streams for unsorted, and refuses to merge them, if a key compares what a function returns
-                // (`ORDER BY length(s) < 3, id`). Rows that are sorted all at once have no such streams.
-                tracing::debug!(%error, "planned again, with sorts in one piece");
+                // DataFusion 55 treats its own sorted streams as unsorted, and fails to merge them, if a sort key
+                // compares a function result (`ORDER BY length(s) < 3, id`). A sort that is not partitioned needs no
+                // merge.
+                tracing::debug!(%error, "could not create physical plan, retrying without partitioned sorts");
                 let mut state = state.clone();
                 state.config_mut().options_mut().optimizer.repartition_sorts = false;
                 planner.create_physical_plan(plan, &state).await.map_err(|_| error)
@@ -175,16 +178,16 @@ impl Workspace {
         planned.map_err(map_error)
     }
 
-    /// Starts a physical plan.
+    /// Starts executing a physical plan.
     ///
     /// # Errors
-    /// Those of sites.
+    /// Returns errors from sites.
     pub(super) fn start(&self, state: &SessionState, plan: Arc<dyn ExecutionPlan>) -> Result<(SchemaRef, BatchStream)> {
         let mut config = state.config().clone();
         if rows_wanted(&plan).is_some_and(|rows| rows <= FEW_ROWS) {
             config = config.with_batch_size(BATCH_FOR_FEW);
         }
-        // Functions are resolved by now: nothing looks them up in the context.
+        // Functions are already resolved, so the context needs no function registry.
         let context = TaskContext::new(
             None,
             state.session_id().to_owned(),
@@ -200,7 +203,7 @@ impl Workspace {
     }
 }
 
-/// The LIMIT of a plan.
+/// Returns the plan's LIMIT, if it has one.
 fn rows_wanted(plan: &Arc<dyn ExecutionPlan>) -> Option<usize> {
     let below = || plan.downcast_ref::<ProjectionExec>().and_then(|projection| rows_wanted(projection.input()));
     plan.fetch().or_else(below)

@@ -1,4 +1,4 @@
-//! What functions such as `now()` and `current_setting(…)` see of the session that runs them.
+//! The session state that functions such as `now()` and `current_setting(…)` can access.
 
 use super::activity::Sessions;
 use super::advisory::Advisory;
@@ -23,14 +23,15 @@ use std::future::Future;
 use std::sync::Arc;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Settings that `set_config(…)` changed, and whether for the transaction only; the session takes them over after the statement.
+/// Changes made by `set_config(…)`: name, value, and whether the change is transaction-local. The session applies them
+/// after the statement.
 pub(crate) type PendingSettings = Arc<Mutex<Vec<(String, String, bool)>>>;
 
 /// One statement's view of its session.
 pub(crate) struct Access {
     pub(super) who: Identity,
     pub(super) process_id: i32,
-    /// Microseconds since 1970 at which the transaction began.
+    /// The transaction's start time, in microseconds since the Unix epoch.
     pub(super) began: i64,
     pub(super) txn: Arc<dyn Transaction>,
     pub(super) cluster: Arc<dyn Cluster>,
@@ -39,7 +40,7 @@ pub(crate) struct Access {
     pub(super) pending: PendingSettings,
     pub(super) sequences: Arc<Mutex<SequenceValues>>,
     pub(super) advisory: Arc<Advisory>,
-    /// How many savepoints the transaction has.
+    /// The number of savepoints in the transaction.
     pub(super) savepoints: usize,
     pub(super) named: Statements,
     pub(super) sent: Statements,
@@ -61,13 +62,13 @@ impl Access {
         Footing::of(self.txn.catalog(), self.cluster.catalog())
     }
 
-    /// A setting's value, or the transaction's own mode.
+    /// Returns a setting's effective value, which the session clock or the transaction's mode can override.
     fn in_force(&self, name: &str, value: &str) -> String {
         let told = super::leaderless::shown(name, &self.clock, &*self.cluster);
         told.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
     }
 
-    /// Whether the session may see, and end, what another user's runs.
+    /// Returns true if the current role may view and cancel the statements of `user`.
     fn oversees(&self, user: &str) -> bool {
         let footing = self.footing();
         let (catalog, role) = (footing.in_force(), &*self.who.current_user);
@@ -79,14 +80,15 @@ impl Access {
     }
 }
 
-/// Waits inside a function that a query calls: the thread's other tasks move elsewhere meanwhile, where it has such neighbours.
+/// Blocks on a future inside a SQL function. The runtime moves the thread's other tasks elsewhere in the meantime.
 ///
 /// # Errors
-/// `SerializationFailure` on a thread that may not be blocked: a statement that was prepared as a brief one has turned into another.
+/// `SerializationFailure` on a thread that must not block. This happens if a statement was classified as brief, but a
+/// schema change has made it call such a function.
 fn wait<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
-        return Err(Error::new(ErrorKind::SerializationFailure, "a table's definition has changed meanwhile")
-            .hint("Run the transaction again."));
+        return Err(Error::new(ErrorKind::SerializationFailure, "table definition was changed concurrently")
+            .hint("Retry the transaction."));
     }
     tokio::task::block_in_place(|| futures::executor::block_on(future))
 }
@@ -114,7 +116,7 @@ impl SessionAccess for Access {
     fn set_setting(&self, name: &str, value: &str, local: bool) -> Result<String> {
         let mut trial = self.settings.as_ref().clone();
         trial.set(name, Some(value))?;
-        // The clock is not kept among the settings.
+        // The session clock is not stored with the settings.
         let is_clock = name.eq_ignore_ascii_case(super::leaderless::SESSION_CLOCK);
         let value = if is_clock { value } else { trial.get(name)? }.to_owned();
         self.pending.lock().push((name.to_owned(), value.clone(), local));
@@ -178,7 +180,7 @@ impl SessionAccess for Access {
         let table = catalog
             .table(name)
             .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")))?;
-        // It tells whether there is such a row.
+        // The result reveals whether the row exists, so SELECT is required.
         privileges::may_read(
             &format!("SELECT 1 FROM {}", crate::ddl::quoted(name)),
             &self.footing(),

@@ -1,6 +1,6 @@
-//! What the sessions of this node do: `pg_stat_activity`, and whom `pg_cancel_backend(…)` reaches.
+//! The registry of this node's sessions, used by `pg_stat_activity` and `pg_cancel_backend(…)`.
 //!
-//! Invariant: a session is listed from its beginning to its end.
+//! Invariant: a session is registered for its whole lifetime.
 
 use super::settings::Settings;
 use crate::clock;
@@ -11,40 +11,40 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The sessions, by number of process.
+/// The active sessions, by process ID.
 #[derive(Clone, Default)]
 pub(crate) struct Sessions(Arc<Mutex<HashMap<i32, Arc<Known>>>>);
 
-/// What is known of a session.
+/// The registry entry of one session.
 struct Known {
     process_id: i32,
     user: Arc<str>,
     began: i64,
     canceller: Arc<Canceller>,
     doing: Mutex<Doing>,
-    /// The number of its transaction, or of its last one.
+    /// The ID of the current or most recent transaction.
     transaction: AtomicU64,
 }
 
 struct Doing {
     state: &'static str,
-    /// The statement that runs, or the last one.
+    /// The current or most recent statement.
     query: Arc<str>,
     settings: Arc<Settings>,
-    /// When the statement began, when the state last changed, and when the transaction began; in microseconds since 1970.
+    /// The start time of the statement. This and the following times are in microseconds since the Unix epoch.
     query_began: Option<i64>,
     changed: i64,
     transaction_began: Option<i64>,
 }
 
-/// A session's own entry, which goes with it.
+/// A session's handle to its registry entry. Dropping it removes the entry.
 pub(super) struct Listed {
     sessions: Sessions,
     known: Arc<Known>,
 }
 
 impl Sessions {
-    /// Lists a session.
+    /// Registers a session.
     pub(super) fn enter(
         &self,
         process_id: i32,
@@ -67,7 +67,8 @@ impl Sessions {
         Listed { sessions: self.clone(), known }
     }
 
-    /// Asks a session to end what it runs and says whether its user was one who `may` be; `None`: no such session.
+    /// Cancels a session's current statement if `is_allowed` accepts its user. Returns whether it was allowed, or
+    /// `None` if there is no such session.
     pub(super) fn cancel(&self, process_id: i32, may: impl Fn(&str) -> bool) -> Option<bool> {
         let known = self.0.lock().get(&process_id).cloned()?;
         let allowed = may(&known.user);
@@ -77,7 +78,8 @@ impl Sessions {
         Some(allowed)
     }
 
-    /// A row for each: number, user, application, times, state, transaction, and the statement, which only those see who `may`.
+    /// Returns one row per session: process ID, user, application, times, state, transaction and statement. State and
+    /// statement are hidden unless `is_allowed` accepts the session's user.
     pub(super) fn rows(&self, may: impl Fn(&str) -> bool) -> Vec<Row> {
         let mut all: Vec<Arc<Known>> = self.0.lock().values().cloned().collect();
         all.sort_by_key(|known| known.process_id);
@@ -109,12 +111,12 @@ impl Sessions {
 }
 
 impl Listed {
-    /// Its statements run in this transaction.
+    /// Records the session's current transaction.
     pub(super) fn is_in(&self, transaction: u64) {
         self.known.transaction.store(transaction, Ordering::Relaxed);
     }
 
-    /// A statement begins.
+    /// Records that a statement has started.
     pub(super) fn runs(&self, query: &Arc<str>, settings: &Arc<Settings>, transaction_began: i64) {
         let now = clock::now();
         let mut doing = self.known.doing.lock();
@@ -126,7 +128,7 @@ impl Listed {
         (doing.query_began, doing.changed, doing.transaction_began) = (Some(now), now, Some(transaction_began));
     }
 
-    /// The session waits for its client.
+    /// Records that the session is waiting for its client.
     pub(super) fn rests(&self, status: TransactionStatus) {
         let mut doing = self.known.doing.lock();
         doing.changed = clock::now();
@@ -144,7 +146,7 @@ impl Listed {
 impl Drop for Listed {
     fn drop(&mut self) {
         let mut all = self.sessions.0.lock();
-        // A later session may have the same number.
+        // A later session may have the same process ID.
         if all.get(&self.known.process_id).is_some_and(|known| Arc::ptr_eq(known, &self.known)) {
             all.remove(&self.known.process_id);
         }

@@ -1,9 +1,10 @@
-//! The advisory locks of a session: those that it has to its end, and those that go with the transaction.
+//! A session's advisory locks, both session-level and transaction-level.
 //!
-//! A lock is taken at the node once, however often the session asks for it, and given back with its last use.
+//! A lock is acquired from the node once, however often the session requests it. It is released when its last hold
+//! ends.
 //!
-//! Invariant: what a session believes to have, it has, or its next statement fails: when the nodes' term has changed, all locks are taken
-//! again before anything else is done.
+//! Invariant: the session holds every lock that it has recorded, or its next statement fails. After the cluster's term
+//! changes, all locks are reacquired before anything else runs.
 
 use crate::pg::{AdvisoryCall, AdvisoryScope};
 use atoll_model::{Error, ErrorKind, Result};
@@ -15,11 +16,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Between one try and the next, at first and at most.
+/// The initial and maximum delay between attempts to acquire a lock.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const LAST_PAUSE: Duration = Duration::from_millis(100);
 
-/// Numbers the sessions of this process.
+/// The source of session IDs in this process.
 static SESSIONS: AtomicU64 = AtomicU64::new(1);
 
 pub(crate) struct Advisory {
@@ -30,17 +31,17 @@ pub(crate) struct Advisory {
 
 #[derive(Default)]
 struct Held {
-    /// In the order in which they were taken.
+    /// The holds in order of acquisition.
     locks: Vec<Use>,
     taken: u64,
-    /// The term in which they were taken.
+    /// The term in which the locks were acquired.
     term: u64,
 }
 
-/// One use of a lock.
+/// One hold of a lock.
 struct Use {
     lock: AdvisoryLock,
-    /// How many savepoints there were, for one that goes with the transaction.
+    /// For a transaction-level lock, the number of savepoints when it was acquired.
     within: Option<usize>,
 }
 
@@ -49,15 +50,15 @@ impl Advisory {
         Advisory { cluster, session: SESSIONS.fetch_add(1, Ordering::Relaxed), held: Mutex::default() }
     }
 
-    /// Whether the session has any.
+    /// Returns true if the session holds any advisory lock.
     pub(super) fn has_any(&self) -> bool {
         !self.held.lock().locks.is_empty()
     }
 
-    /// Makes sure that the session still has its locks.
+    /// Checks that the session still holds its locks, and reacquires them after a term change.
     ///
     /// # Errors
-    /// `CoordinatorChanged`: another session has got one of them. None is left then.
+    /// `CoordinatorChanged` if another session has acquired one of them. All locks are then released.
     pub(super) async fn confirm(&self) -> Result<()> {
         let term = self.cluster.term();
         let again: Vec<AdvisoryLock> = {
@@ -67,19 +68,20 @@ impl Advisory {
         for lock in again {
             if !self.cluster.advisory_locks().take_advisory(lock).await? {
                 self.end(|_| true).await;
-                return Err(Error::new(ErrorKind::CoordinatorChanged, "the session has lost its advisory locks")
-                    .detail("Another node coordinates now, and another session has taken one of them meanwhile.")
-                    .hint("Take them again before going on."));
+                return Err(Error::new(ErrorKind::CoordinatorChanged, "session lost its advisory locks")
+                    .detail("The cluster coordinator changed, and another session acquired one of the locks.")
+                    .hint("Acquire the locks again before continuing."));
             }
         }
         self.held.lock().term = term;
         Ok(())
     }
 
-    /// What one of the functions asks for. `savepoints`: how many there are; `patience`: how long to wait for a lock, zero for ever.
+    /// Executes an advisory lock function. `savepoints` is the current number of savepoints. `timeout` limits the wait
+    /// for a lock, and zero means no limit.
     ///
     /// # Errors
-    /// `LockTimeout`; those of asking another node.
+    /// `LockTimeout`, or an error from a request to another node.
     pub(super) async fn call(&self, call: AdvisoryCall, savepoints: usize, patience: Duration) -> Result<bool> {
         match call {
             AdvisoryCall::Lock { key, shared, scope, waits } => {
@@ -123,7 +125,7 @@ impl Advisory {
             held.taken += 1;
             AdvisoryLock { key, shared, session: self.session, number: held.taken }
         };
-        // Whatever ends the waiting, a lock that was asked for is not left behind.
+        // The guard releases the requested lock if the wait fails or is cancelled.
         let asked = Asked { cluster: &*self.cluster, lock: Some(lock) };
         let (began, mut pause) = (Instant::now(), FIRST_PAUSE);
         while !self.cluster.advisory_locks().take_advisory(lock).await? {
@@ -143,24 +145,25 @@ impl Advisory {
         Ok(true)
     }
 
-    /// The transaction has ended.
+    /// Releases the transaction-level locks at the end of a transaction.
     pub(super) async fn end_transaction(&self) {
         self.end(|used| used.within.is_some()).await;
     }
 
-    /// It has returned to the savepoint behind which there are so many.
+    /// Releases the transaction-level locks acquired after the savepoint with the given index.
     pub(super) async fn return_to(&self, savepoint: usize) {
         self.end(|used| used.within.is_some_and(|within| within > savepoint)).await;
     }
 
-    /// Ends uses. Whoever is told so afterwards finds free what is used no more.
+    /// Ends the matching holds and waits for the release, so that the locks are free before the client gets a response.
     async fn end(&self, ends: impl Fn(&Use) -> bool) {
         if let Some(free) = self.give(ends) {
             free.await;
         }
     }
 
-    /// Ends uses, and gives back what is used no more.
+    /// Ends the matching holds and releases the locks that have none left. Returns a future for the release, if there
+    /// is one.
     fn give(&self, ends: impl Fn(&Use) -> bool) -> Option<BoxFuture<'static, ()>> {
         let mut held = self.held.lock();
         if held.locks.is_empty() {
@@ -180,7 +183,7 @@ impl Drop for Advisory {
     }
 }
 
-/// A lock that was asked for.
+/// A guard that releases a requested lock unless it is disarmed.
 struct Asked<'a> {
     cluster: &'a dyn Cluster,
     lock: Option<AdvisoryLock>,

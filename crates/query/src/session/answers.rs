@@ -1,7 +1,8 @@
-//! Answers that are kept, so that a request which is sent again changes nothing and gets the first one.
+//! Stored responses for idempotent requests. A retried request changes nothing and gets the original response.
 //!
-//! Invariant: an answer is committed with what its request has changed. Whoever asks for it holds its key until the transaction ends, so of two equal requests one waits for the other.
-//! A broker commits by itself: there the key is committed before the events are sent, and the answer after, so that they are never sent twice.
+//! Invariant: a response is committed atomically with its request's writes. Looking up a response locks its key until
+//! the transaction ends, so concurrent duplicates are serialized. A broker commits independently. In that case the key
+//! is committed before the events are sent and the response afterwards, so events are never sent twice.
 
 use super::{SqlSession, control};
 use crate::broker::Outgoing;
@@ -14,7 +15,7 @@ use atoll_ports::site::RowChange;
 use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
 
-/// What a statement means for a request with an idempotency key.
+/// How a statement affects a request with an idempotency key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Effect {
     /// The statement can safely run again.
@@ -55,10 +56,10 @@ impl Effect {
     }
 }
 
-/// Whether a request with this SQL text and an idempotency key needs a stored response.
+/// Returns true if a request with this SQL text and an idempotency key needs a stored response.
 ///
 /// # Errors
-/// Syntax errors; 0A000 if its writes would not commit atomically with the response.
+/// Syntax errors, or SQLSTATE 0A000 if its writes would not commit atomically with the response.
 pub(super) fn are_needed_for(sql: &str) -> Result<bool> {
     let effects: Vec<Effect> = parse::parse(sql)?.iter().map(|item| Effect::of(&item.statement)).collect();
     if effects.contains(&Effect::NonTransactional) {
@@ -76,7 +77,7 @@ pub(super) fn are_needed_for(sql: &str) -> Result<bool> {
 }
 
 impl SqlSession {
-    /// What was answered to a request of this key.
+    /// Returns the stored response for an idempotency key, if there is one.
     pub(super) async fn find_answer(&mut self, key: &RequestKey) -> Result<Option<KeptAnswer>> {
         if self.catalog().table(ANSWERS).is_none() {
             self.create_answers().await?;
@@ -89,18 +90,19 @@ impl SqlSession {
             _ => None,
         });
         let (Some(request), Some(answer)) = (texts.next(), texts.next()) else {
-            return Err(Error::internal("an answer was kept without its text"));
+            return Err(Error::internal("stored response has no text"));
         };
         if answer.is_empty() {
             let message = "the broker has not confirmed the events of the first request with this Idempotency-Key";
             return Err(Error::new(ErrorKind::StatementCompletionUnknown, message)
                 .indeterminate()
-                .hint("They may be on their way. A request with a new key sends them again."));
+                .hint("The events may still be delivered. A request with a new key sends them again."));
         }
         Ok(Some(KeptAnswer { request, answer }))
     }
 
-    /// Keeps an answer, if the transaction commits. One that has events for a broker is committed here.
+    /// Stores a response as part of the current transaction. If the transaction has events for a broker, commits it
+    /// here.
     pub(super) async fn write_answer(&mut self, key: &RequestKey, kept: KeptAnswer) -> Result<()> {
         let (txn, table) = self.answers().await?;
         let row = |answer: String| {
@@ -124,7 +126,7 @@ impl SqlSession {
             Err(_) => return sent,
         };
         if let Err(error) = self.change_answer(key, change).await {
-            tracing::warn!(%error, "an answer could not be kept; its request is refused if it comes again");
+            tracing::warn!(%error, "could not store response, retries of the request will be rejected");
             self.current.rollback();
         }
         sent
@@ -151,11 +153,11 @@ impl SqlSession {
         let txn = self.transaction()?;
         txn.begin_statement().await?;
         let table = txn.catalog().table(ANSWERS).cloned();
-        Ok((txn, table.ok_or_else(|| Error::internal("there is no place for answers"))?))
+        Ok((txn, table.ok_or_else(|| Error::internal("table for stored responses does not exist"))?))
     }
 }
 
-/// Columns of the key.
+/// Number of primary key columns.
 const KEY: usize = 3;
 
 fn values(key: &RequestKey) -> Vec<Value> {

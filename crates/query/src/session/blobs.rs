@@ -1,6 +1,6 @@
-//! Rows of blobs, which the entrances write when they have written the bytes.
+//! Blob metadata rows, which the front end writes after it has stored the blob's bytes.
 //!
-//! Invariant: who is given a blob keeps the sweeper from it for a day, whether or not it was there before.
+//! Invariant: returning a blob to a client protects it from the sweeper for a day, whether or not it already existed.
 
 use super::SqlSession;
 use crate::clock;
@@ -21,25 +21,22 @@ impl SqlSession {
         if lost.is_none()
             && let Some((found, true)) = self.row_of_blob(&blob.id).await?
         {
-            // Nobody who refers to it has to be waited for.
+            // Return without locking, to avoid waiting for transactions that reference the blob.
             return Ok(Some(found));
         }
         let txn = self.transaction()?;
         if txn.catalog().table(BLOBS).is_none() {
             txn.apply(CatalogCommand::CreateBlobs).await?;
         }
-        let no_table = || Error::internal("there is no place for blobs");
+        let no_table = || Error::internal("table for blobs does not exist");
         txn.lock_table(txn.catalog().table(BLOBS).ok_or_else(no_table)?, TableLock::Write).await?;
-        // With the lock, the site stays as it is: whoever drops it looks at the rows.
+        // The lock keeps the site from changing, because dropping the site checks this table's rows.
         txn.begin_statement().await?;
         let catalog = txn.catalog();
         let table = catalog.table(BLOBS).ok_or_else(no_table)?;
         if blob.site.is_some() && catalog.object_store() != site {
-            return Err(Error::new(
-                ErrorKind::NotInPrerequisiteState,
-                "the site for blobs has changed while this one was written",
-            )
-            .hint("Send it again."));
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, "blob storage site changed during the upload")
+                .hint("Retry the upload."));
         }
         let Some((_, old)) = txn.find_unique(table, None, &[Value::Text(blob.id.clone())]).await? else {
             txn.write(table, vec![RowChange::Insert(row(blob))]).await?;
@@ -62,7 +59,7 @@ impl SqlSession {
         Ok(self.row_of_blob(id).await?.map(|(blob, _)| blob))
     }
 
-    /// A blob, and whether the sweeper has not found it unused.
+    /// Returns a blob, paired with true if the sweeper has not marked it as unused.
     async fn row_of_blob(&mut self, id: &str) -> Result<Option<(Blob, bool)>> {
         let txn = self.transaction()?;
         txn.begin_statement().await?;
@@ -88,14 +85,15 @@ fn row(blob: &Blob) -> Row {
 }
 
 fn read(table: &Table, row: Row) -> Result<Blob> {
-    let [id, bytes, media_type, _, object, site, _] = <[Value; 7]>::try_from(row)
-        .map_err(|row| Error::internal(format!("a row of {} with {} values", table.name, row.len())))?;
+    let [id, bytes, media_type, _, object, site, _] = <[Value; 7]>::try_from(row).map_err(|row| {
+        Error::internal(format!("row of table \"{}\" has an unexpected number of values: {}", table.name, row.len()))
+    })?;
     let text = |value: Value| match value {
         Value::Text(text) => Some(text),
         _ => None,
     };
     let (Some(id), Some(media_type), Some(object)) = (text(id), text(media_type), text(object)) else {
-        return Err(Error::internal("a blob without its object"));
+        return Err(Error::internal("blob row has a NULL in a required column"));
     };
     let bytes = bytes.as_i64().and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or_default();
     Ok(Blob { id, bytes, media_type, object, site: text(site) })

@@ -1,4 +1,5 @@
-//! Bound statements: kind, parameter types, result columns, and the logical plan that repeated executions reuse.
+//! The binder and bound statements: kind, parameter types, result columns, and the logical plan that repeated
+//! executions reuse.
 
 use super::cache::Lifetimes;
 use super::context::{self, StatementContext};
@@ -29,7 +30,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 
-/// More parameters than the protocol can carry.
+/// Maximum number of parameters that the wire protocol can carry.
 const MAX_PARAMETERS: usize = 65_535;
 
 /// A bound statement.
@@ -37,31 +38,31 @@ pub(crate) struct Bound {
     pub(crate) statement: Arc<Statement>,
     pub(crate) kind: Kind,
     pub(crate) param_types: Arc<[SqlType]>,
-    /// Parameters that clients know as `oid[]`.
+    /// Positions of the parameters that are described to clients as `oid[]`.
     pub(crate) oid_params: Vec<usize>,
-    /// FOR UPDATE / FOR SHARE, here or in a subquery.
+    /// True if the statement or one of its subqueries has FOR UPDATE or FOR SHARE.
     pub(crate) locks: bool,
-    /// A query of WITH is to run before it: see [`shared`].
+    /// True if a WITH query must be materialized before the statement runs. See [`shared`].
     pub(crate) shares: bool,
-    /// For whom it was bound: `current_user` is a constant to plans.
+    /// The identity that the statement was bound for. Plans treat `current_user` as a constant.
     pub(crate) who: Identity,
-    /// For whom it was found to be allowed.
+    /// The cached result of the last privilege check.
     pub(crate) checked: Checked,
-    /// Its parameters are cast to their types for planning, which could not tell them.
+    /// True if the parameters are cast to their types before planning, because the planner could not infer them.
     typed: bool,
-    /// Where its runs are counted.
+    /// The statistics entry that counts this statement's executions.
     pub(crate) tally: Mutex<Weak<Known>>,
-    /// What is kept of a query.
+    /// The cached optimized plan of a query.
     cached: Mutex<Option<Arc<Optimized>>>,
-    /// For how long its answers are good for others.
+    /// The cached result cache policy for this statement.
     pub(super) lifetimes: Lifetimes,
 }
 
-/// How a statement runs.
+/// The execution path of a statement.
 pub(crate) enum Kind {
     /// A query.
     Query,
-    /// A statement pinned to a key.
+    /// A statement that accesses rows by key.
     Keyed(keyed::Plan),
     /// INSERT, UPDATE, DELETE.
     Change,
@@ -69,17 +70,17 @@ pub(crate) enum Kind {
     Explain,
     /// COPY.
     Copy,
-    /// Everything that changes the catalog.
+    /// Any statement that changes the catalog.
     Ddl,
-    /// Transactions, settings, prepared statements: never planned.
+    /// Transaction control, settings and prepared statements. These are never planned.
     Control,
 }
 
 impl Bound {
-    /// The optimized plan with the statement's parameters in place.
+    /// Returns the optimized plan with the statement's parameter values substituted.
     ///
     /// # Errors
-    /// Those of binding.
+    /// Returns binding errors.
     pub(crate) async fn plan(&self, cx: &StatementContext) -> Result<LogicalPlan> {
         let optimized = self.optimize(cx).await?;
         match optimized.arguments(&cx.params, &cx.param_types, cx.zone())? {
@@ -88,21 +89,23 @@ impl Bound {
         }
     }
 
-    /// What is kept of the query, if that holds for a catalog.
+    /// Returns the cached optimized plan if it was built for `catalog`.
     pub(super) fn optimized(&self, catalog: &Arc<Catalog>) -> Option<Arc<Optimized>> {
         self.cached.lock().as_ref().filter(|optimized| Arc::ptr_eq(&optimized.catalog, catalog)).cloned()
     }
 
-    /// The same for a statement's catalog, made if need be.
+    /// Returns the optimized plan for the statement's catalog, building and caching it if necessary.
     ///
     /// # Errors
-    /// Those of binding.
+    /// Returns binding errors.
     pub(super) async fn optimize(&self, cx: &StatementContext) -> Result<Arc<Optimized>> {
         let catalog = cx.txn.catalog();
         let optimized = match self.optimized(&catalog) {
             Some(optimized) => optimized,
             None => {
-                let Statement::Sql(ast) = self.statement.as_ref() else { return Err(Error::internal("not a query")) };
+                let Statement::Sql(ast) = self.statement.as_ref() else {
+                    return Err(Error::internal("statement is not a query"));
+                };
                 let mut ast = ast.as_ref().clone();
                 if self.typed {
                     type_parameters(&mut ast, &cx.param_types)?;
@@ -116,14 +119,16 @@ impl Bound {
         Ok(optimized)
     }
 
-    /// By which columns the query picks rows.
+    /// Returns the columns that the query filters on.
     pub(super) fn searches(&self) -> Vec<read::Search> {
         self.cached.lock().as_ref().map(|optimized| read::Search::all(&optimized.plan)).unwrap_or_default()
     }
 
-    /// The plan for these parameters alone.
+    /// Builds a one-off plan with the parameter values as literals.
     async fn plan_with_literals(&self, cx: &StatementContext) -> Result<LogicalPlan> {
-        let Statement::Sql(ast) = self.statement.as_ref() else { return Err(Error::internal("not a query")) };
+        let Statement::Sql(ast) = self.statement.as_ref() else {
+            return Err(Error::internal("statement is not a query"));
+        };
         let mut ast = ast.as_ref().clone();
         params::substitute(&mut ast, &cx.param_types, &cx.params)?;
         let plan = context::plan(&cx.state, ast).await?;
@@ -131,15 +136,15 @@ impl Bound {
     }
 }
 
-/// Whether a statement may run in a failed transaction.
+/// Returns true for COMMIT and ROLLBACK, the only statements allowed in a failed transaction.
 pub(crate) fn ends_transaction(statement: &Statement) -> bool {
     matches!(statement, Statement::Sql(ast) if matches!(ast.as_ref(), Ast::Commit { .. } | Ast::Rollback { .. }))
 }
 
-/// Result columns of an Arrow schema.
+/// Returns the result columns for an Arrow schema.
 ///
 /// # Errors
-/// `NotSupported` for Arrow types without an SQL name.
+/// `NotSupported` for an Arrow type that has no SQL equivalent.
 pub(crate) fn columns_of(schema: &datafusion::arrow::datatypes::Schema) -> Result<Vec<ResultColumn>> {
     let types = context::types_of(schema)?;
     let column = |(field, ty): (&FieldRef, SqlType)| ResultColumn {
@@ -149,10 +154,10 @@ pub(crate) fn columns_of(schema: &datafusion::arrow::datatypes::Schema) -> Resul
     Ok(schema.fields().iter().zip(types).map(column).collect())
 }
 
-/// A query's plan, not optimized yet.
+/// A query's unoptimized plan.
 struct Planned {
     plan: LogicalPlan,
-    /// Its parameters had to be cast to their types.
+    /// True if the parameters had to be cast to their types.
     typed: bool,
 }
 
@@ -165,16 +170,16 @@ pub(crate) struct Binder<'a> {
 }
 
 impl Binder<'_> {
-    /// Binds a statement whose client has declared these parameter types.
+    /// Binds a statement, given the parameter types that the client declared.
     ///
     /// # Errors
-    /// Whatever is wrong with the statement.
+    /// Fails if the statement is invalid.
     pub(crate) async fn bind(
         &self,
         statement: Arc<Statement>,
         declared: &[Option<SqlType>],
     ) -> Result<(Bound, Vec<ResultColumn>)> {
-        // A parameter has no digits of a second of its own, whatever it is compared with or assigned to.
+        // A parameter has no fractional-seconds precision, regardless of what it is compared with or assigned to.
         let declared: Vec<_> = declared.iter().map(|ty| ty.as_ref().map(SqlType::without_second_digits)).collect();
         let mut inferred: BTreeMap<usize, SqlType> = BTreeMap::new();
         let mut columns = vec![];
@@ -191,7 +196,7 @@ impl Binder<'_> {
                     if !query.locks.is_empty() {
                         locking::check(self.catalog, query)?;
                     }
-                    // Asked first: it needs no planner.
+                    // Try the keyed path first, because it does not need the planner.
                     match if locks { None } else { self.keyed(&statement, &mut inferred)? } {
                         Some(plan) => {
                             columns = plan.columns().to_vec();
@@ -206,7 +211,7 @@ impl Binder<'_> {
                             if !locks {
                                 let catalogs_alone = describe::reads_catalogs_alone(&planned.plan);
                                 let plan = self.engine.optimize(self.state, &planned.plan)?;
-                                // The branches of a UNION agree on their types only now.
+                                // The types of a UNION's branches are only unified during optimization.
                                 columns = columns_of(plan.schema().as_arrow())?;
                                 if catalogs_alone {
                                     describe::mark_oids(&mut columns);
@@ -240,7 +245,7 @@ impl Binder<'_> {
                     Kind::Control
                 }
                 Ast::Declare { stmts } => {
-                    // The parameters are those of the cursor's query.
+                    // The statement's parameters are those of the cursor's query.
                     for query in stmts.iter().filter_map(|d| d.for_query.as_ref()) {
                         let ast = locking::without_locks(Ast::Query(query.clone()));
                         self.plan_query(ast, highest(&statement), &declared, &mut inferred).await?;
@@ -250,7 +255,7 @@ impl Binder<'_> {
                 ast if super::control::is_control(ast) => Kind::Control,
                 Ast::Merge(_) => {
                     return Err(Error::unsupported("MERGE is not supported")
-                        .hint("Use INSERT … ON CONFLICT, or UPDATE and INSERT in one transaction."));
+                        .hint("Use INSERT ... ON CONFLICT, or UPDATE and INSERT in one transaction."));
                 }
                 _ => Kind::Ddl,
             },
@@ -267,7 +272,10 @@ impl Binder<'_> {
             describe::counts_of_rows(ast, &mut inferred);
         }
         if count > MAX_PARAMETERS {
-            return Err(Error::new(ErrorKind::ProgramLimit, format!("more than {MAX_PARAMETERS} parameters")));
+            return Err(Error::new(
+                ErrorKind::ProgramLimit,
+                format!("statement cannot have more than {MAX_PARAMETERS} parameters"),
+            ));
         }
         let param_types = (0..count)
             .map(|at| {
@@ -296,7 +304,7 @@ impl Binder<'_> {
         ))
     }
 
-    /// The statement as a keyed one, if it is; what is inferred on the way counts only then.
+    /// Tries to bind the statement as a keyed plan. Updates `inferred` only on success.
     fn keyed(&self, statement: &Statement, inferred: &mut BTreeMap<usize, SqlType>) -> Result<Option<keyed::Plan>> {
         let mut found = inferred.clone();
         let plan = keyed::Plan::of(self.state, self.catalog, statement, &mut found)?;
@@ -316,7 +324,7 @@ impl Binder<'_> {
     ) -> Result<Planned> {
         describe::casts_of_parameters(&ast, inferred);
         let planned = self.plan_and_infer(ast.clone(), inferred).await;
-        // The client, or a cast, knows what planning cannot tell.
+        // A declared type or a cast can supply a type that the planner cannot infer.
         let known = |at: usize| declared.get(at).cloned().flatten().or_else(|| inferred.get(&at).cloned());
         let helps = match &planned {
             Err(_) => count > 0 && (0..count).all(|at| known(at).is_some()),
@@ -352,7 +360,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `column <op> $n` anywhere in expressions over one table. What stays unknown is text, which converts at assignment.
+    /// Infers parameter types from `column <op> $n` in expressions over one table. Other parameters default to text,
+    /// which is converted on assignment.
     fn infer_exprs(&self, table: &Table, exprs: &[&Expr], inferred: &mut BTreeMap<usize, SqlType>) {
         struct Finder<'a>(&'a Table, &'a mut BTreeMap<usize, SqlType>);
         impl Finder<'_> {
@@ -429,7 +438,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Types of parameters and result columns of a statement that changes rows; `with` are the names of a WITH around it.
+    /// Infers the parameter types of a DML statement and returns its result columns. `with` is the enclosing WITH
+    /// clause.
     async fn bind_change(
         &self,
         ast: &Ast,
@@ -478,7 +488,7 @@ impl Binder<'_> {
         dml::returned_columns(self.state, self.catalog, ast, with).await
     }
 
-    /// The same of a query that changes rows, in its body or in its WITH.
+    /// Like `bind_change`, for a query with DML in its body or its WITH clause.
     async fn bind_with(&self, query: &Query, inferred: &mut BTreeMap<usize, SqlType>) -> Result<Vec<ResultColumn>> {
         let mut scope = query.with.clone().map(|with| With { cte_tables: vec![], ..with });
         for cte in query.with.iter().flat_map(|w| &w.cte_tables) {
@@ -490,7 +500,7 @@ impl Binder<'_> {
                     if columns.is_empty() {
                         continue;
                     }
-                    // For binding, its rows do not matter.
+                    // Binding only needs the columns, not the rows.
                     *cte.query = dml::with::returned_query(&columns, &[])?;
                 }
                 None => self.infer_query(scope.as_ref(), &cte.query, inferred).await,
@@ -511,7 +521,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Types of a query's parameters, as far as planning tells. What is wrong with the query shows when it is run.
+    /// Infers a query's parameter types where planning can. Errors are ignored here and reported at execution.
     async fn infer_query(&self, with: Option<&With>, query: &Query, inferred: &mut BTreeMap<usize, SqlType>) {
         let Ok(with) = dml::with::joined(with, query.with.as_ref()) else { return };
         let query = Query { with, ..query.clone() };
@@ -540,7 +550,7 @@ fn type_parameters(ast: &mut Ast, types: &[SqlType]) -> Result<()> {
     impl VisitorMut for Typing<'_> {
         type Break = Error;
         fn post_visit_expr(&mut self, e: &mut Expr) -> ControlFlow<Error> {
-            // Parentheses around a parameter have been entered already.
+            // Only match the placeholder itself, because enclosing parentheses are visited after it.
             if let (Expr::Value(_), Some(ty)) = (&*e, params::placeholder(e).and_then(|at| self.0.get(at))) {
                 match params::cast(e.clone(), ty) {
                     Ok(cast) => *e = cast,
@@ -553,11 +563,11 @@ fn type_parameters(ast: &mut Ast, types: &[SqlType]) -> Result<()> {
     syntax::try_visit_mut(ast, &mut Typing(types))
 }
 
-/// Number of the highest parameter in a statement.
+/// Returns the highest parameter number in a statement.
 pub(super) fn highest(statement: &Statement) -> usize {
     let mut highest = 0;
     if let Statement::Sql(ast) = statement
-        // The parameters of a statement that is only prepared are its own.
+        // The parameters inside PREPARE belong to the prepared statement.
         && !matches!(ast.as_ref(), Ast::Prepare { .. })
     {
         let _ = syntax::expressions(ast.as_ref(), |e| {

@@ -1,7 +1,8 @@
-//! Answers of queries that are given again while what they were made of stays as it is.
+//! The result cache, which reuses query results while the data that they were computed from is unchanged.
 //!
-//! Invariant: an answer is given only to a statement that sees every fragment that was read for it in the same version, so it is what running the query would
-//! give. The one exception: what others than Atoll change at a database is seen once the answer's time to live is over.
+//! Invariant: a cached result is returned only to a statement that sees the same version of every fragment that was
+//! read, so it equals the result of running the query. The one exception is a change made in an external database
+//! without going through Atoll, which becomes visible when the result's TTL expires.
 
 use super::SqlSession;
 use super::bound::{Bound, Kind};
@@ -24,26 +25,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// One answer takes at most this part of the cache.
+/// A single result may use at most the cache capacity divided by this number.
 const LARGEST: u64 = 16;
 
-/// What an answer takes beside its rows, about, and beside that for each fragment that was read.
+/// Approximate overhead of an entry in bytes: a fixed amount, plus an amount for each fragment that was read.
 const ALWAYS: usize = 1024;
 const EACH_FRAGMENT: usize = 64;
 
-/// A query that may be given an answer which is not older than `lives`.
+/// A cache lookup for a query that accepts a result younger than `ttl`.
 pub(super) struct Question {
     key: Key,
     lives: Duration,
-    /// The site that keeps answers in the place of this process, and what the question is there.
+    /// The external cache server, if one is used instead of process memory, and the query's key there.
     server: Option<(Arc<dyn CacheServer>, String)>,
 }
 
-/// A query as it was asked.
+/// The identity of a query execution in the cache.
 #[derive(PartialEq, Eq, Hash, Debug)]
 struct Key {
     sql: Arc<str>,
-    /// Types and values as they are shown, which differs where they do.
+    /// The parameter types and values in debug format, which differs whenever they do.
     params: String,
     who: Identity,
     catalog: CatalogVersion,
@@ -51,10 +52,10 @@ struct Key {
 
 pub(super) struct Answer {
     pub(super) rows: Rows,
-    /// What was read for it.
+    /// The fragments that were read to compute the result.
     pub(super) read: Vec<FragmentRef>,
     pub(super) versions: Vec<Version>,
-    /// Microseconds since 1970.
+    /// The creation time in microseconds since the Unix epoch.
     pub(super) made: i64,
     pub(super) bytes: u64,
 }
@@ -64,32 +65,32 @@ pub(super) enum Rows {
     Values(Vec<Row>),
 }
 
-/// For how long answers to a statement may be given again, and what that depends on.
+/// The caching policy that a statement's tables imply.
 #[derive(Clone, Copy)]
 pub(crate) struct Lifetime {
-    /// The shortest that its tables have; `None`: one has none.
+    /// The shortest `cache_ttl` of the tables, or `None` if one of them has none.
     of_tables: Option<Duration>,
-    /// It reads at a database.
+    /// True if the statement reads from an external database.
     asks_database: bool,
 }
 
-/// What was found out of a statement with a catalog.
+/// A statement's caching policy, memoized for one catalog.
 pub(crate) type Lifetimes = Mutex<Option<(Arc<Catalog>, Option<Lifetime>)>>;
 
-/// The answers that are kept, the least recently used ones leaving first.
+/// The result cache, with least-recently-used eviction.
 pub(super) struct Cache {
     answers: moka::sync::Cache<Key, Arc<Answer>>,
     largest: u64,
-    /// Answers from before this time are not given.
+    /// The time of the last clear. Older results are ignored.
     cleared: AtomicI64,
-    /// Tells this run of the process from others.
+    /// A random ID for this incarnation of the process.
     run: u64,
     hits: AtomicU64,
     misses: AtomicU64,
 }
 
 impl Cache {
-    /// One of at most so many bytes.
+    /// Creates a cache that holds at most `capacity` bytes.
     pub(super) fn new(capacity: u64) -> Self {
         let answers = moka::sync::Cache::builder()
             .max_capacity(capacity)
@@ -113,7 +114,7 @@ impl Cache {
         self.answers.invalidate_all();
     }
 
-    /// Answers, bytes, questions that were answered from here, and others.
+    /// Returns the cache statistics: entries, bytes, hits and misses.
     pub(super) fn row(&self) -> Row {
         self.answers.run_pending_tasks();
         let numbers = [
@@ -125,7 +126,8 @@ impl Cache {
         numbers.map(crate::rows::number).into()
     }
 
-    /// The answers in this process of the users whom one `may` see: user, query, bytes, when it was made.
+    /// Lists the results cached in this process for the users that `is_visible` accepts: user, query, bytes and
+    /// creation time.
     pub(super) fn answers(&self, may: impl Fn(&str) -> bool) -> Vec<Row> {
         let row = |(key, answer): (Arc<Key>, Arc<Answer>)| {
             let [user, sql] = [&key.who.current_user, &key.sql].map(|text| Value::Text(text.to_string()));
@@ -134,7 +136,7 @@ impl Cache {
         self.answers.iter().filter(|(key, _)| may(&key.who.current_user)).map(row).collect()
     }
 
-    /// The answer to a question, if it is what this statement would find.
+    /// Returns the cached result for a lookup, if it is what the statement would compute now.
     pub(super) async fn find(
         &self,
         question: &Question,
@@ -149,7 +151,7 @@ impl Cache {
             }
             None => self.answers.get(&question.key),
         };
-        // Whoever has asked first may be content with older ones.
+        // The entry may have been stored by a session with a longer TTL.
         let found = found.filter(|answer| {
             u128::from(clock::now().abs_diff(answer.made)) < question.lives.as_micros()
                 && answer.made > self.cleared.load(Ordering::Relaxed)
@@ -173,7 +175,7 @@ impl Cache {
         Ok(None)
     }
 
-    /// Keeps what a statement has found, unless it is too much.
+    /// Stores a statement's result unless it is too large, and returns it.
     pub(super) async fn keep(&self, question: Question, txn: &dyn Transaction, found: Execution) -> Result<Execution> {
         Ok(match found {
             Execution::Batches { columns, schema, mut stream, tag } => {
@@ -202,7 +204,7 @@ impl Cache {
 
     async fn insert(&self, question: Question, txn: &dyn Transaction, rows: Rows, bytes: u64) {
         let (made, read) = (clock::now(), txn.noted_reads());
-        // The statement has succeeded, whatever its sites say now.
+        // The statement has already succeeded, so an error here only skips caching.
         let Ok(Some(versions)) = txn.versions(&read).await else { return };
         let answer = Answer { rows, read, versions, made, bytes };
         let Some((server, text)) = question.server else { return self.answers.insert(question.key, Arc::new(answer)) };
@@ -217,7 +219,7 @@ fn given(batches: Vec<RecordBatch>) -> impl futures::Stream<Item = Result<Record
 }
 
 impl SqlSession {
-    /// A statement as a question to the cache; `None`: it is none.
+    /// Returns the cache lookup for a statement, or `None` if the statement is not cacheable.
     pub(super) fn question(
         &self,
         txn: &dyn Transaction,
@@ -234,7 +236,7 @@ impl SqlSession {
             || bound.locks
             || bound.shares
             || txn.options().isolation != Isolation::ReadCommitted
-            // What is committed may not be seen at each site yet.
+            // A committed write may not be visible at every site yet.
             || txn.options().read_consistency == ReadConsistency::Site
             || txn.has_writes()
             || params.iter().any(|value| matches!(value, Value::Text(text) if tells_time(text)))
@@ -242,7 +244,7 @@ impl SqlSession {
             return Ok(None);
         }
         let Some(lifetime) = self.lifetime(&catalog, bound)? else { return Ok(None) };
-        // An embedded site finds a row as fast as the cache.
+        // A key lookup at an embedded site is as fast as the cache.
         let is_quick = matches!(bound.kind, Kind::Keyed(_)) && !lifetime.asks_database;
         let Some(lives) = own.or(lifetime.of_tables).filter(|_| !is_quick) else { return Ok(None) };
         let key = Key {
@@ -254,7 +256,7 @@ impl SqlSession {
         let Some(site) = catalog.service_of(SiteEngine::Redis) else {
             return Ok(Some(Question { key, lives, server: None }));
         };
-        // Versions of what lies at databases are counted from the start of the process.
+        // Versions of fragments in external databases restart with the process, so the key includes the incarnation.
         let run = lifetime.asks_database.then_some(self.engine.cache.run);
         let text = format!("{} {} {run:?} {key:?}", env!("CARGO_PKG_VERSION"), key.who.zone.name());
         Ok(Some(Question { key, lives, server: Some((self.engine.outside.services()?.cache(site)?, text)) }))

@@ -1,6 +1,7 @@
-//! An answer as bytes for a cache server: a line of JSON that says what it is, then its batches in Arrow's stream format.
+//! Serialization of cached results for a cache server: a JSON header line, followed by the batches in Arrow's stream
+//! format.
 //!
-//! Invariant: bytes that are anything else, or the answer to another question, are no answer.
+//! Invariant: malformed data, or the result of a different query, is treated as a cache miss.
 
 use super::cache::{Answer, Rows};
 use atoll_model::{Catalog, RelationId, Row, SiteId};
@@ -9,10 +10,11 @@ use datafusion::arrow::ipc::reader::StreamReader;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use std::hash::{DefaultHasher, Hasher as _};
 
-/// The question, when it was answered, each fragment that was read with its version, and the rows unless batches follow.
+/// The entry header: the query key, the creation time, each fragment read with its version, and the rows unless batches
+/// follow.
 type Head = (String, i64, Vec<(RelationId, usize, SiteId, u64)>, Option<Vec<Row>>);
 
-/// The same in every process of one build.
+/// Hashes bytes. The hash is the same in every process of the same build.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(bytes);
@@ -28,7 +30,7 @@ pub(super) fn encode(question: &str, answer: &Answer) -> Option<Vec<u8>> {
     let values = if let Rows::Values(rows) = &answer.rows { Some(rows.clone()) } else { None };
     let head: Head = (question.to_owned(), answer.made, read.collect(), values);
     let mut bytes = serde_json::to_vec(&head).ok()?;
-    // JSON does not give every number of floating point back as it was.
+    // Do not cache the result if JSON does not round-trip its floating-point values.
     serde_json::from_slice::<Head>(&bytes).ok().filter(|again| *again == head)?;
     bytes.push(b'\n');
     if let Rows::Batches(schema, batches) = &answer.rows {

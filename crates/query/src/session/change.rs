@@ -1,4 +1,4 @@
-//! INSERT, UPDATE and DELETE.
+//! Execution of INSERT, UPDATE and DELETE.
 
 use super::bound::Bound;
 use super::context::StatementContext;
@@ -33,13 +33,13 @@ impl SqlSession {
     }
 }
 
-/// Runs a statement that changes rows.
+/// Runs a DML statement.
 pub(super) async fn changed(cx: &StatementContext, bound: &Bound) -> Result<(&'static str, dml::Changed)> {
     let Statement::Sql(ast) = bound.statement.as_ref() else {
-        return Err(Error::internal("not a statement that changes rows"));
+        return Err(Error::internal("statement is not INSERT, UPDATE or DELETE"));
     };
     let mut ast = Cow::Borrowed(ast.as_ref());
-    // VALUES lists take parameters as values; everything else sees them as literals.
+    // VALUES lists read parameters directly. All other statements need them substituted as literals.
     if bound.locks || bound.shares || !matches!(*ast, Ast::Insert(_)) {
         dml::params::substitute(ast.to_mut(), &cx.param_types, &cx.params)?;
     }

@@ -1,4 +1,4 @@
-//! What a running statement has at hand: its transaction, its catalog's planner states, its parameters.
+//! The context of a running statement: its transaction, the planner states for its catalog, and its parameters.
 
 use super::access::Access;
 use crate::dml::params;
@@ -22,44 +22,45 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Last values that a session drew from sequences.
+/// The last values that a session obtained from sequences.
 #[derive(Debug, Default)]
 pub(crate) struct SequenceValues {
-    /// By sequence.
+    /// The last value of each sequence.
     pub(crate) by_sequence: HashMap<RelationId, i64>,
-    /// The last of all.
+    /// The most recent value of any sequence.
     pub(crate) last: Option<i64>,
 }
 
-/// A column that no expression can name by accident.
+/// An internal column name that no expression can reference by accident.
 const ROW: &str = "\u{1}row";
 
-/// A running statement.
+/// The context of a running statement.
 #[derive(Clone)]
 pub(crate) struct StatementContext {
     pub(crate) engine: Arc<Engine>,
     pub(crate) access: Arc<Access>,
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) txn: Arc<dyn Transaction>,
-    /// Planner state over the transaction's catalog.
+    /// The planner state for the transaction's catalog.
     pub(crate) state: Arc<SessionState>,
-    /// The same with hidden columns to be seen.
+    /// The planner state in which hidden columns are visible.
     pub(crate) hidden: Arc<SessionState>,
     pub(crate) param_types: Arc<[SqlType]>,
     pub(crate) params: Arc<[Value]>,
     pub(crate) canceller: Arc<Canceller>,
     pub(crate) sequences: Arc<Mutex<SequenceValues>>,
-    /// ON CONFLICT DO UPDATE may change a row more than once, because each row stands for a statement of its own.
+    /// True if ON CONFLICT DO UPDATE may change a row more than once, because each input row represents a separate
+    /// statement.
     pub(crate) repeats_upserts: bool,
 }
 
 impl StatementContext {
-    /// The session's time zone.
+    /// Returns the session's time zone.
     pub(crate) fn zone(&self) -> &Zone {
         &self.access.who.zone
     }
 
-    /// The parameter that an expression is, with its type; `None`: it is something else.
+    /// Returns the type and value of a parameter, or `None` if the expression is not a parameter.
     ///
     /// # Errors
     /// `UndefinedParameter`.
@@ -74,15 +75,15 @@ impl StatementContext {
     /// Compiles an SQL expression over rows of a schema.
     ///
     /// # Errors
-    /// Those of binding; `NotSupported` for subqueries.
+    /// Returns binding errors, and `NotSupported` for subqueries.
     pub(crate) fn compile(&self, sql: &str, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
         self.compiled(bind(&self.state, sql, schema, Text::Statement)?, schema)
     }
 
-    /// The same of an expression in a table's definition.
+    /// Compiles an expression that is stored in a table definition.
     ///
     /// # Errors
-    /// Those of binding.
+    /// Returns binding errors.
     pub(crate) fn compile_stored(&self, sql: &str, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
         self.compiled(bind(&self.state, sql, schema, Text::Definition)?, schema)
     }
@@ -98,22 +99,22 @@ impl StatementContext {
         state.create_physical_expr(expr, schema).map_err(read::map_error)
     }
 
-    /// Evaluates an expression without columns `count` times (volatile functions anew each time).
+    /// Evaluates an expression without column references `count` times. Volatile functions are called each time.
     ///
     /// # Errors
-    /// What the expression meets.
+    /// Returns errors from binding or evaluating the expression.
     pub(crate) async fn evaluate_constant(&self, sql: &str, count: usize) -> Result<(Vec<SqlType>, Vec<Row>)> {
-        // Parameters and subqueries need a plan; anything else is compiled, which costs a tenth.
+        // Parameters and subqueries need a plan. Other expressions are compiled directly, at a tenth of the cost.
         if count == 1 && (sql.contains('$') || sql.to_ascii_lowercase().contains("select")) {
             return self.query_rows(&format!("SELECT {sql}")).await;
         }
         self.constants(Text::Statement, sql, count)
     }
 
-    /// The values of a column's DEFAULT for so many rows.
+    /// Evaluates a column's DEFAULT for `count` rows.
     ///
     /// # Errors
-    /// What the expression meets.
+    /// Returns errors from binding or evaluating the expression.
     pub(crate) fn evaluate_default(&self, sql: &str, count: usize) -> Result<(Vec<SqlType>, Vec<Row>)> {
         self.constants(Text::Definition, sql, count)
     }
@@ -126,18 +127,18 @@ impl StatementContext {
         crate::dml::evaluate(&[expr], &schema, &types, &numbers)
     }
 
-    /// Runs a query and keeps its rows.
+    /// Runs a query and collects its rows.
     ///
     /// # Errors
-    /// What the query meets.
+    /// Returns errors from planning or executing the query.
     pub(crate) async fn query_rows(&self, sql: &str) -> Result<(Vec<SqlType>, Vec<Row>)> {
         self.rows_of(&self.state, sql).await
     }
 
-    /// The same with the result's schema, and with hidden columns to be seen.
+    /// Runs a query with hidden columns visible, and returns its schema and rows.
     ///
     /// # Errors
-    /// What the query meets.
+    /// Returns errors from planning or executing the query.
     pub(crate) async fn query_rows_with_hidden(&self, sql: &str) -> Result<(SchemaRef, Vec<Row>)> {
         let mut ast = crate::session::sql::parse_one(sql)?;
         params::substitute(&mut ast, &self.param_types, &self.params)?;
@@ -151,20 +152,20 @@ impl StatementContext {
         Ok((types_of(&schema)?, rows))
     }
 
-    /// The same of a syntax tree without parameters.
+    /// Runs a parsed query without parameters, and returns its column types and rows.
     ///
     /// # Errors
-    /// What the query meets.
+    /// Returns errors from planning or executing the query.
     pub(crate) async fn rows_of_query(&self, query: Query, with_hidden: bool) -> Result<(Vec<SqlType>, Vec<Row>)> {
         let state = if with_hidden { &self.hidden } else { &self.state };
         let (schema, rows) = self.rows_of_ast(state, Ast::Query(Box::new(query))).await?;
         Ok((types_of(&schema)?, rows))
     }
 
-    /// Runs a query without parameters and keeps its rows, with the names and types of its columns.
+    /// Runs a parsed query without parameters, and returns its result columns and rows.
     ///
     /// # Errors
-    /// What the query meets.
+    /// Returns errors from planning or executing the query.
     pub(crate) async fn result_of_query(&self, query: Query) -> Result<(Vec<ResultColumn>, Vec<Row>)> {
         let (schema, rows) = self.rows_of_ast(&self.state, Ast::Query(Box::new(query))).await?;
         Ok((super::bound::columns_of(&schema)?, rows))
@@ -175,10 +176,10 @@ impl StatementContext {
         self.rows_of_plan(state, &self.engine.optimize(state, &plan)?).await
     }
 
-    /// Runs an optimized plan and keeps its rows.
+    /// Runs an optimized plan and collects its rows.
     ///
     /// # Errors
-    /// What it meets.
+    /// Returns errors from executing the plan.
     pub(crate) async fn rows_of_plan(
         &self,
         state: &Arc<SessionState>,
@@ -194,10 +195,10 @@ impl StatementContext {
         Ok((schema, rows))
     }
 
-    /// Runs an optimized plan, its parameters replaced.
+    /// Runs an optimized plan whose parameters are already bound.
     ///
     /// # Errors
-    /// Those of planning; those of execution come with the stream.
+    /// Returns planning errors. Execution errors are returned through the stream.
     pub(crate) async fn execute(&self, plan: &LogicalPlan) -> Result<(SchemaRef, BatchStream)> {
         self.execute_in(&self.state, plan).await
     }
@@ -208,7 +209,7 @@ impl StatementContext {
         self.engine.execute(&state, plan, self.txn.clone(), Some(Arc::new(interrupt))).await
     }
 
-    /// The planner state in which a plan runs: functions that ask the session see it.
+    /// Returns the planner state for executing `plan`. It gives access to the session if the plan's functions need it.
     pub(crate) fn running_state<'s>(&self, state: &'s Arc<SessionState>, plan: &LogicalPlan) -> Cow<'s, SessionState> {
         if pg::plan_asks_session(plan) {
             Cow::Owned(self.engine.running(state, self.access.clone()))
@@ -217,14 +218,14 @@ impl StatementContext {
         }
     }
 
-    /// Remembers a sequence's value for `currval` and `lastval`.
+    /// Records a sequence's value for `currval` and `lastval`.
     pub(crate) fn note_sequence(&self, sequence: RelationId, value: i64) {
         let mut sequences = self.sequences.lock();
         sequences.by_sequence.insert(sequence, value);
         sequences.last = Some(value);
     }
 
-    /// Ends a long loop when the user asked for it.
+    /// Checks for a cancel request. Call it in long-running loops.
     ///
     /// # Errors
     /// `QueryCanceled`.
@@ -233,10 +234,10 @@ impl StatementContext {
     }
 }
 
-/// Plans a statement's syntax tree.
+/// Builds the logical plan for a statement's syntax tree.
 ///
 /// # Errors
-/// Those of binding.
+/// Returns binding errors.
 pub(crate) async fn plan(state: &SessionState, ast: Ast) -> Result<LogicalPlan> {
     let ast = read::rewritten(state, ast).await?;
     let plan = state.statement_to_plan(PlannedStatement::Statement(Box::new(ast))).await.map_err(read::map_error)?;
@@ -249,13 +250,13 @@ pub(crate) async fn plan(state: &SessionState, ast: Ast) -> Result<LogicalPlan> 
 /// Compiles an SQL expression over rows of a schema.
 ///
 /// # Errors
-/// Those of binding; `NotSupported` for subqueries.
+/// Returns binding errors, and `NotSupported` for subqueries.
 pub(crate) fn compile(state: &SessionState, sql: &str, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
     let expr = bind(state, sql, schema, Text::Statement)?;
     state.create_physical_expr(expr, schema).map_err(read::map_error)
 }
 
-/// Where an expression's text is from, which decides whose time its literals tell: see [`pg::zones`].
+/// The origin of an expression's text, which determines the time zone of its literals. See [`pg::zones`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Text {
     Statement,
@@ -268,23 +269,23 @@ fn bind(state: &SessionState, sql: &str, schema: &DFSchema, text: Text) -> Resul
     analyzed(state, expr, schema, text).map_err(read::map_error)
 }
 
-/// The expression as the analyzer leaves it in a query: with types that fit, and arithmetic that does not wrap around.
+/// Runs the analyzer on an expression, as for a query. This coerces types and adds overflow checks to arithmetic.
 fn analyzed(state: &SessionState, expr: Expr, schema: &DFSchema, text: Text) -> datafusion::common::Result<Expr> {
     let rows = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: Arc::new(schema.clone()) });
     let plan = LogicalPlanBuilder::from(rows).project([expr])?.build()?;
     let plan = if text == Text::Definition { pg::zones::stored(plan)? } else { plan };
     match state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {})? {
         LogicalPlan::Projection(projection) if projection.expr.len() == 1 => {
-            Ok(projection.expr.into_iter().next().expect("one was counted").unalias())
+            Ok(projection.expr.into_iter().next().expect("the projection has exactly one expression").unalias())
         }
-        _ => Err(read::external(Error::internal("an expression became a plan"))),
+        _ => Err(read::external(Error::internal("analysis of an expression did not produce a single projection"))),
     }
 }
 
-/// SQL types of a result's columns.
+/// Returns the SQL types of a result's columns.
 ///
 /// # Errors
-/// `NotSupported` for Arrow types that no SQL type is carried in.
+/// `NotSupported` for an Arrow type that has no SQL equivalent.
 pub(crate) fn types_of(schema: &datafusion::arrow::datatypes::Schema) -> Result<Vec<SqlType>> {
     schema
         .fields()
@@ -292,7 +293,7 @@ pub(crate) fn types_of(schema: &datafusion::arrow::datatypes::Schema) -> Result<
         .map(|f| {
             SqlType::of_field(f).ok_or_else(|| {
                 Error::unsupported(format!(
-                    "column \"{}\" is of Arrow type {}, which SQL has no name for",
+                    "column \"{}\" has Arrow type {}, which has no SQL equivalent",
                     f.name(),
                     f.data_type()
                 ))
@@ -301,7 +302,7 @@ pub(crate) fn types_of(schema: &datafusion::arrow::datatypes::Schema) -> Result<
         .collect()
 }
 
-/// The error of a cancelled statement.
+/// Returns the error for a cancelled statement.
 pub(crate) fn cancelled() -> Error {
     Error::new(ErrorKind::QueryCanceled, "canceling statement due to user request")
 }

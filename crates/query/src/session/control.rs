@@ -1,4 +1,4 @@
-//! Statements that never reach a planner: transactions, settings, prepared statements.
+//! Statements that bypass the planner: transaction control, settings and prepared statements.
 
 use super::bound::Bound;
 use super::listed::Named;
@@ -19,10 +19,10 @@ use datafusion::sql::sqlparser::ast::{
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Prepared statements that one session may hold by PREPARE.
+/// Maximum number of statements that one session can create with PREPARE.
 const MAX_NAMED: usize = 4096;
 
-/// Whether a statement of sqlparser's is run here.
+/// Returns true if this module executes the given sqlparser statement.
 pub(crate) fn is_control(ast: &Ast) -> bool {
     matches!(
         ast,
@@ -48,7 +48,7 @@ pub(crate) fn is_control(ast: &Ast) -> bool {
     )
 }
 
-/// Whether a control statement runs nothing else, and waits for nothing but a commit.
+/// Returns true if a control statement runs no other statement and waits for nothing but a commit.
 pub(super) fn is_brief(statement: &Statement) -> bool {
     let Statement::Sql(ast) = statement else { return false };
     matches!(
@@ -67,7 +67,7 @@ pub(super) fn is_brief(statement: &Statement) -> bool {
     )
 }
 
-/// Whether a statement of Atoll's own grammar is run here.
+/// Returns true if this module executes the given statement from Atoll's own grammar.
 pub(crate) fn is_own_control(statement: &Statement) -> bool {
     matches!(
         statement,
@@ -86,7 +86,7 @@ pub(crate) fn is_own_control(statement: &Statement) -> bool {
     )
 }
 
-/// The result columns of such a statement.
+/// Returns the result columns of a control statement from Atoll's own grammar.
 pub(crate) fn own_columns(statement: &Statement) -> Vec<ResultColumn> {
     match statement {
         Statement::Verify { .. } => super::verify::columns(),
@@ -95,7 +95,7 @@ pub(crate) fn own_columns(statement: &Statement) -> Vec<ResultColumn> {
     }
 }
 
-/// The result columns of SHOW.
+/// Returns the result columns of SHOW.
 pub(crate) fn show_columns(variable: &[Ident]) -> Vec<ResultColumn> {
     let text = |name: &str| ResultColumn::new(name, SqlType::Text);
     match setting_name(variable).as_str() {
@@ -104,7 +104,7 @@ pub(crate) fn show_columns(variable: &[Ident]) -> Vec<ResultColumn> {
     }
 }
 
-/// `SHOW TRANSACTION ISOLATION LEVEL` and `SHOW TIME ZONE` have names of their own.
+/// Returns the setting that SHOW refers to. Forms such as `SHOW TIME ZONE` use special names.
 fn setting_name(variable: &[Ident]) -> String {
     let words: Vec<String> = variable.iter().map(|i| i.value.to_lowercase()).collect();
     match words.join(" ").as_str() {
@@ -116,8 +116,10 @@ fn setting_name(variable: &[Ident]) -> String {
 }
 
 impl SqlSession {
+    /// Checks that all named tables exist.
+    ///
     /// # Errors
-    /// `UndefinedTable` for the first table that there is not.
+    /// `UndefinedTable` for the first missing table.
     fn known_tables(&self, tables: &[String]) -> Result<()> {
         let catalog = self.catalog();
         match tables.iter().find(|name| !catalog.names.contains_key(*name)) {
@@ -138,8 +140,8 @@ impl SqlSession {
             }
             other if is_own_control(other) => {
                 self.not_failed()?;
-                // Old versions are collected by the store as it goes, statistics are kept with every commit, and every commit
-                // is durable: nothing is left to be done, and the answer says so.
+                // VACUUM, ANALYZE and CHECKPOINT are no-ops. The store collects old versions continuously, and every
+                // commit updates the statistics and is durable.
                 return match other {
                     Statement::Vacuum { tables, .. } => self.known_tables(tables).and_then(|()| done("VACUUM")),
                     Statement::MoveFragment { .. } | Statement::CancelMove { .. } => self.move_fragment(other).await,
@@ -162,7 +164,7 @@ impl SqlSession {
                     _ => done("CHECKPOINT"),
                 };
             }
-            _ => return Err(Error::internal("not a control statement")),
+            _ => return Err(Error::internal("statement is not a control statement")),
         };
         if !matches!(ast, Ast::Commit { .. } | Ast::Rollback { .. }) {
             self.not_failed()?;
@@ -175,7 +177,7 @@ impl SqlSession {
             Ast::Commit { chain, .. } => {
                 self.block_or_notice(*chain, "COMMIT")?;
                 let options = self.block_options;
-                // They must not see the end of the transaction that they outlive.
+                // Materialize cursors first, because those declared WITH HOLD outlive the transaction.
                 if !self.current.is_failed() {
                     self.keep_cursors().await?;
                 }
@@ -255,7 +257,7 @@ impl SqlSession {
                         *self.sequences.lock() = super::SequenceValues::default();
                         done("DISCARD SEQUENCES")
                     }
-                    // Plans follow the catalog by themselves, and there are no temporary tables.
+                    // Plans are invalidated automatically when the catalog changes, and there are no temporary tables.
                     DiscardObject::PLANS => done("DISCARD PLANS"),
                     DiscardObject::TEMP => done("DISCARD TEMP"),
                 }
@@ -271,9 +273,9 @@ impl SqlSession {
                 if self.named.len() >= MAX_NAMED {
                     return Err(Error::new(
                         ErrorKind::ProgramLimit,
-                        format!("more than {MAX_NAMED} prepared statements"),
+                        format!("session cannot have more than {MAX_NAMED} prepared statements"),
                     )
-                    .hint("DEALLOCATE those that are no longer used."));
+                    .hint("Use DEALLOCATE to remove statements that are no longer needed."));
                 }
                 let declared =
                     data_types.iter().map(|t| crate::ddl::sql_type(t).map(Some)).collect::<Result<Vec<_>>>()?;
@@ -315,12 +317,10 @@ impl SqlSession {
                 CloseCursor::Specific { name } => self.close(Some(name)),
             },
             Ast::Lock(lock) => self.lock_tables(lock, bound).await,
-            // Nothing is listened to: pools send it when a connection comes back.
+            // A no-op, accepted because connection pools send it when a connection is returned.
             Ast::UNLISTEN { .. } => done("UNLISTEN"),
-            other => {
-                Err(Error::unsupported(first_words(other).to_string())
-                    .hint("There are no notifications between sessions."))
-            }
+            other => Err(Error::unsupported(format!("{} is not supported", first_words(other)))
+                .hint("Notifications between sessions are not supported.")),
         }
     }
 
@@ -334,7 +334,11 @@ impl SqlSession {
         if given.len() != types.len() {
             return Err(Error::new(
                 ErrorKind::Syntax,
-                format!("wrong number of parameters: {} are needed, {} were given", types.len(), given.len()),
+                format!(
+                    "wrong number of parameters for prepared statement: expected {}, got {}",
+                    types.len(),
+                    given.len()
+                ),
             ));
         }
         let mut params = Vec::with_capacity(given.len());
@@ -342,7 +346,7 @@ impl SqlSession {
             let (from, value) = match params::plain_literal(expr) {
                 Some(typed) => typed,
                 None => {
-                    // Nobody has asked whether the session may read its tables.
+                    // Reject subqueries, because privileges on their tables have not been checked.
                     crate::ddl::refuse_subqueries(expr, "EXECUTE parameter")?;
                     let txn = self.transaction()?;
                     let cx = self.context(&txn, bound, values.to_vec())?;
@@ -368,7 +372,7 @@ impl SqlSession {
         Ok(())
     }
 
-    /// AND CHAIN: the next transaction block, with the options of the last.
+    /// Implements AND CHAIN: begins a new transaction block with the previous block's options.
     fn chain(&mut self, chain: bool, options: Option<BranchOptions>) {
         if chain {
             let options = options.unwrap_or_else(|| self.options());
@@ -379,7 +383,8 @@ impl SqlSession {
         }
     }
 
-    /// LOCK TABLE. Modes that exclude no writer have nothing to do here: reading needs no lock, and writing takes its own.
+    /// Executes LOCK TABLE. Modes that do not conflict with writers take no lock, because reads need none and writes
+    /// take their own.
     async fn lock_tables(&mut self, lock: &Lock, bound: &Bound) -> Result<Execution> {
         if !self.is_in_block() {
             return Err(Error::new(
@@ -388,8 +393,8 @@ impl SqlSession {
             ));
         }
         if lock.nowait {
-            return Err(Error::unsupported("LOCK TABLE … NOWAIT is not supported")
-                .hint("SET LOCAL lock_timeout before LOCK TABLE."));
+            return Err(Error::unsupported("LOCK TABLE ... NOWAIT is not supported")
+                .hint("Use SET LOCAL lock_timeout before LOCK TABLE."));
         }
         let wanted = match lock.lock_mode {
             Some(LockTableMode::AccessShare | LockTableMode::RowShare) => None,

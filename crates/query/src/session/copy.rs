@@ -1,4 +1,4 @@
-//! COPY: options and columns; the bytes are the entrance's.
+//! COPY: resolves options and columns. The front end encodes and decodes the data.
 
 use super::bound::{Bound, columns_of};
 use super::{SqlSession, names};
@@ -22,13 +22,15 @@ impl SqlSession {
         bound: &Arc<Bound>,
         values: Vec<Value>,
     ) -> Result<Execution> {
-        let Statement::Sql(ast) = bound.statement.as_ref() else { return Err(Error::internal("not a COPY")) };
+        let Statement::Sql(ast) = bound.statement.as_ref() else {
+            return Err(Error::internal("statement is not COPY"));
+        };
         let Ast::Copy { source, to, target, options, legacy_options, .. } = ast.as_ref() else {
-            return Err(Error::internal("not a COPY"));
+            return Err(Error::internal("statement is not COPY"));
         };
         if !matches!(target, CopyTarget::Stdin | CopyTarget::Stdout) {
-            return Err(Error::unsupported("COPY with a file or program of the server is not supported")
-                .hint("Use COPY … FROM STDIN / TO STDOUT (psql's \\copy), or `atoll load`."));
+            return Err(Error::unsupported("COPY with a server-side file or program is not supported")
+                .hint("Use COPY ... FROM STDIN or TO STDOUT (psql's \\copy), or `atoll load`."));
         }
         let options = copy_options(options, legacy_options)?;
         let cx = self.context(txn, bound, values)?;
@@ -54,7 +56,7 @@ impl SqlSession {
             });
         }
         let CopySource::Table { table_name, columns } = source else {
-            return Err(Error::new(ErrorKind::Syntax, "COPY of a query goes TO STDOUT only"));
+            return Err(Error::new(ErrorKind::Syntax, "COPY with a query only supports TO STDOUT"));
         };
         let table = dml::target(&txn.catalog(), table_name)?;
         txn.lock_table(&table, TableLock::Write).await?;

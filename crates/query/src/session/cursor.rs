@@ -1,7 +1,8 @@
-//! Cursors: DECLARE, FETCH, CLOSE.
+//! Cursors: DECLARE, FETCH and CLOSE.
 //!
-//! Invariant: a cursor shows the database as it was when it was declared. While only FETCH follows, rows come as the query gives
-//! them; before any other statement runs (which may write, or take a newer snapshot), what is left is read and kept, within bounds.
+//! Invariant: a cursor sees the database as of its declaration. As long as only FETCH follows, rows are streamed from
+//! the query. Any other statement may write or take a newer snapshot, so the remaining rows are first materialized, up
+//! to a size limit.
 
 use super::bound::{self, Bound};
 use super::{SqlSession, transaction};
@@ -18,44 +19,44 @@ use futures::{StreamExt, TryStreamExt};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// Cursors that one session may have open.
+/// Maximum number of open cursors in one session.
 const MAX_CURSORS: usize = 256;
 
-/// Bytes of rows that one cursor keeps when other statements run beside it.
+/// Maximum bytes that one cursor may materialize when other statements run.
 const MAX_KEPT_BYTES: usize = 256 << 20;
 
-/// The cursors of a session by name.
+/// A session's cursors, by name.
 pub(crate) type Cursors = HashMap<String, Cursor>;
 
 /// An open cursor.
 pub(crate) struct Cursor {
-    /// The text that declared it.
+    /// The text of the DECLARE statement.
     pub(super) sql: Arc<str>,
-    /// When that was, in microseconds since 1970.
+    /// The declaration time in microseconds since the Unix epoch.
     pub(super) since: i64,
-    /// BINARY: the client reads its values in binary form.
+    /// True for a BINARY cursor, whose values are sent in binary format.
     pub(super) binary: bool,
     columns: Vec<ResultColumn>,
     schema: SchemaRef,
-    /// Rows that were read ahead.
+    /// Rows that were read but not yet fetched.
     ahead: VecDeque<RecordBatch>,
-    /// What is not read yet; `None`: nothing.
+    /// The stream of unread rows, or `None` if it is exhausted.
     rest: Option<BatchStream>,
-    /// WITH HOLD: outlives its transaction.
+    /// True for WITH HOLD, which lets the cursor outlive its transaction.
     pub(super) hold: bool,
-    /// Its transaction has committed.
+    /// True once the declaring transaction has committed.
     held: bool,
-    /// Savepoints that there were when it was declared: returning to an earlier one closes it.
+    /// The number of savepoints at declaration. Rolling back to one of them closes the cursor.
     depth: usize,
 }
 
 impl Cursor {
-    /// Its columns.
+    /// Returns the cursor's result columns.
     pub(super) fn columns(&self) -> &[ResultColumn] {
         &self.columns
     }
 
-    /// The next rows, at most so many.
+    /// Returns up to `count` further rows.
     async fn fetch(&mut self, mut count: usize) -> Result<Vec<RecordBatch>> {
         let mut out = vec![];
         while count > 0 {
@@ -85,7 +86,7 @@ impl Cursor {
         Ok(batch)
     }
 
-    /// Reads what is left, so that nothing that happens from now on is seen.
+    /// Reads all remaining rows into memory, so that later changes are not visible.
     async fn keep(&mut self) -> Result<()> {
         let mut bytes: usize = self.ahead.iter().map(RecordBatch::get_array_memory_size).sum();
         while let Some(batch) = self.next().await? {
@@ -93,9 +94,9 @@ impl Cursor {
             if bytes > MAX_KEPT_BYTES {
                 return Err(Error::new(
                     ErrorKind::ProgramLimit,
-                    "a cursor with this many rows left can only be fetched from while no other statement runs",
+                    "cannot run another statement while a cursor has too many unfetched rows",
                 )
-                .hint("Fetch its rows first, or read and write in different sessions."));
+                .hint("Fetch the cursor's rows first, or read and write in different sessions."));
             }
             self.ahead.push_back(batch);
         }
@@ -127,7 +128,7 @@ impl SqlSession {
             },
         ] = declares
         else {
-            return Err(Error::new(ErrorKind::Syntax, "DECLARE declares one cursor, FOR a query"));
+            return Err(Error::new(ErrorKind::Syntax, "DECLARE must specify exactly one cursor and a query"));
         };
         let hold = *hold == Some(true);
         if !hold && !self.is_in_block() {
@@ -137,15 +138,18 @@ impl SqlSession {
             ));
         }
         if *scroll == Some(true) {
-            return Err(Error::unsupported("cursors only go forward: SCROLL is not supported")
-                .hint("Run the query again, or keep the rows in the client."));
+            return Err(Error::unsupported("SCROLL cursors are not supported")
+                .hint("Run the query again, or buffer the rows in the client."));
         }
         let name = names.first().map(fold).unwrap_or_default();
         if self.cursors.contains_key(&name) {
             return Err(Error::new(ErrorKind::DuplicateCursor, format!("cursor \"{name}\" already exists")));
         }
         if self.cursors.len() >= MAX_CURSORS {
-            return Err(Error::new(ErrorKind::ProgramLimit, format!("more than {MAX_CURSORS} cursors")));
+            return Err(Error::new(
+                ErrorKind::ProgramLimit,
+                format!("session cannot have more than {MAX_CURSORS} cursors"),
+            ));
         }
         self.keep_cursors().await?;
         let txn = self.transaction()?;
@@ -154,8 +158,11 @@ impl SqlSession {
         let tree = Arc::new(Statement::Sql(Box::new(Ast::Query(query.clone()))));
         let declared: Vec<Option<SqlType>> = declaration.param_types.iter().cloned().map(Some).collect();
         let prepared = self.bind(query.to_string().into(), tree, &declared).await?;
-        let bound =
-            prepared.plan.clone().downcast::<Bound>().map_err(|_| Error::internal("a plan of another engine"))?;
+        let bound = prepared
+            .plan
+            .clone()
+            .downcast::<Bound>()
+            .map_err(|_| Error::internal("statement was prepared by a different engine"))?;
         let (schema, stream) = match self.query(&txn, &bound, &prepared, params.to_vec()).await? {
             Execution::Batches { schema, stream, .. } => (schema, stream),
             Execution::Rows { columns, rows, .. } => {
@@ -164,7 +171,7 @@ impl SqlSession {
                 let batch = crate::rows::to_batch(&schema, &types, &rows)?;
                 (schema, futures::stream::iter([Ok(batch)]).boxed())
             }
-            _ => return Err(Error::internal("a query that gives no rows")),
+            _ => return Err(Error::internal("cursor query did not return a result set")),
         };
         let columns = bound::columns_of(&schema)?;
         let depth = self.current.savepoints();
@@ -183,7 +190,7 @@ impl SqlSession {
         };
         self.cursors.insert(name, cursor);
         if hold && !self.current.is_explicit() {
-            // Its transaction ends with this statement.
+            // The cursor's transaction ends with this statement.
             self.keep_cursors().await?;
         }
         Ok(Execution::Done { tag: "DECLARE CURSOR", rows: None })
@@ -199,7 +206,7 @@ impl SqlSession {
             FetchDirection::Relative { limit } if number(limit)? == 1 => 1,
             _ => {
                 return Err(Error::new(ErrorKind::NotInPrerequisiteState, "cursor can only scan forward")
-                    .hint("Atoll's cursors are NO SCROLL."));
+                    .hint("All cursors in Atoll are NO SCROLL."));
             }
         };
         let columns = cursor.columns.clone();
@@ -217,7 +224,7 @@ impl SqlSession {
         Ok(Execution::Batches { columns, schema, stream: self.guard(stream), tag: "FETCH" })
     }
 
-    /// CLOSE; `None` closes all.
+    /// Executes CLOSE. `None` closes all cursors.
     pub(super) fn close(&mut self, name: Option<&Ident>) -> Result<Execution> {
         match name.map(fold) {
             None => self.cursors.clear(),
@@ -228,12 +235,12 @@ impl SqlSession {
         Ok(Execution::Done { tag: if name.is_none() { "CLOSE CURSOR ALL" } else { "CLOSE CURSOR" }, rows: None })
     }
 
-    /// Columns of what a FETCH gives, for clients that ask before running it.
+    /// Returns the columns of a FETCH, for clients that describe it before executing it.
     pub(super) fn cursor_columns(&self, name: &Ident) -> Vec<ResultColumn> {
         self.cursors.get(&fold(name)).map(|c| c.columns.clone()).unwrap_or_default()
     }
 
-    /// Makes open cursors independent of what comes.
+    /// Materializes all open cursors, so that later statements cannot affect them.
     pub(super) async fn keep_cursors(&mut self) -> Result<()> {
         for cursor in self.cursors.values_mut().filter(|c| c.rest.is_some()) {
             cursor.keep().await?;
@@ -241,7 +248,7 @@ impl SqlSession {
         Ok(())
     }
 
-    /// Ends the cursors of a transaction that ends; those to be held stay after a commit.
+    /// Closes cursors at the end of a transaction. Cursors declared WITH HOLD survive a commit.
     pub(super) fn end_cursors(&mut self, committed: bool) {
         self.cursors.retain(|_, c| c.held || (committed && c.hold));
         for cursor in self.cursors.values_mut() {
@@ -249,12 +256,12 @@ impl SqlSession {
         }
     }
 
-    /// Ends the cursors that were declared after a savepoint, which is the `at`th.
+    /// Closes the cursors that were declared after the savepoint with index `at`.
     pub(super) fn end_cursors_since(&mut self, at: usize) {
         self.cursors.retain(|_, c| c.held || c.depth <= at);
     }
 
-    /// Fails unless the transaction may go on.
+    /// Returns an error if the current transaction has failed.
     pub(super) fn not_failed(&self) -> Result<()> {
         if self.current.is_failed() { Err(transaction::failed()) } else { Ok(()) }
     }
@@ -262,9 +269,9 @@ impl SqlSession {
 
 fn number(value: &ValueWithSpan) -> Result<usize> {
     match &value.value {
-        Literal::Number(n, _) => n.parse().map_err(|_| {
-            Error::new(ErrorKind::NumericOutOfRange, format!("value \"{n}\" is out of range for a number of rows"))
-        }),
-        other => Err(Error::new(ErrorKind::Syntax, format!("a number of rows is needed, not {other}"))),
+        Literal::Number(n, _) => n
+            .parse()
+            .map_err(|_| Error::new(ErrorKind::NumericOutOfRange, format!("row count \"{n}\" is out of range"))),
+        other => Err(Error::new(ErrorKind::Syntax, format!("invalid row count: {other}"))),
     }
 }

@@ -1,4 +1,4 @@
-//! What the answer to a query depends on: tables, and whether on nothing else.
+//! Determines the relations that a query's result depends on, and whether it depends on anything else.
 
 use super::{SqlSession, names};
 use crate::{ddl, pg, syntax};
@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Statement as Ast};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Relations that a query reads, itself or through views.
+/// The relations that a query reads, directly or through views.
 #[derive(Default)]
 pub(crate) struct Dependence {
     pub(crate) tables: BTreeSet<RelationId>,
@@ -17,7 +17,8 @@ pub(crate) struct Dependence {
 }
 
 impl SqlSession {
-    /// The relations whose rows decide a query's answer. `None`: something else may do so too, as the time, the session, chance or a system view.
+    /// Returns the relations that determine a query's result. Returns `None` if the result may also depend on something
+    /// else, such as the time, the session, random values or a system view.
     pub(crate) fn dependence(&self, catalog: &Arc<Catalog>, query: &Ast) -> Result<Option<Dependence>> {
         let state = self.state(catalog, false)?;
         let (mut found, mut views) = (Dependence::default(), vec![]);
@@ -33,7 +34,7 @@ impl SqlSession {
     }
 }
 
-/// Notes what a query names; whether that is all that it depends on.
+/// Collects the relations that a query references. Returns true if its result depends on nothing else.
 fn see(
     state: &SessionState,
     catalog: &Catalog,
@@ -53,7 +54,7 @@ fn see(
             let name = function.name.0.last().and_then(|part| part.as_ident()).map(syntax::fold);
             !name.is_some_and(|name| is_settled(&name))
         }
-        // 'today' and its like.
+        // Relative time literals such as 'today'.
         Expr::Value(value) => value.value.clone().into_string().is_some_and(|text| tells_time(&text)),
         Expr::TypedString(typed) => typed.value.value.clone().into_string().is_some_and(|text| tells_time(&text)),
         _ => false,
@@ -74,7 +75,8 @@ fn see(
                     views.push(view.id);
                 }
             }
-            // A name of WITH may hide another relation's, within its own query too: then both count.
+            // A WITH name can shadow a relation that its own query reads, so a name that matches a relation always
+            // counts as one.
             (None, None) => others |= !defined.contains(&name) || name.starts_with("pg_"),
         },
         Err(_) => others = true,
@@ -82,7 +84,7 @@ fn see(
     !changes && !others
 }
 
-/// Whether a text means another time tomorrow, if it is taken for a time.
+/// Returns true if the text is a relative time literal, whose meaning changes over time.
 pub(super) fn tells_time(text: &str) -> bool {
     ["now", "today", "tomorrow", "yesterday"].iter().any(|word| text.trim().eq_ignore_ascii_case(word))
 }

@@ -1,4 +1,4 @@
-//! What an endpoint's statements have to be before it is made.
+//! Validation of an endpoint's statements before it is created.
 
 use super::SqlSession;
 use crate::dml;
@@ -8,9 +8,9 @@ use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
 
 impl SqlSession {
-    /// Binds them, so that what names nothing is told now, and not to the first client.
+    /// Binds the endpoint's statements, so that invalid names are reported now and not to the first client.
     pub(super) async fn check_endpoint(&mut self, endpoint: &EndpointDefinition) -> Result<()> {
-        // Places in it are none in what the client has sent.
+        // Error positions refer to the endpoint's statements, not to the text that the client sent.
         self.check_statements(endpoint).await.map_err(Error::without_position)
     }
 
@@ -26,9 +26,9 @@ impl SqlSession {
                     _ => return Err(neither()),
                 };
                 if changes && endpoint.method == Method::Get {
-                    // Pages have browsers send GET without asking anybody.
-                    return Err(Error::new(ErrorKind::InvalidObjectDefinition, "a GET endpoint cannot change rows")
-                        .hint("Make it POST, PUT, PATCH or DELETE."));
+                    // Web pages can make browsers send GET requests without the user's consent.
+                    return Err(Error::new(ErrorKind::InvalidObjectDefinition, "GET endpoint cannot modify data")
+                        .hint("Use POST, PUT, PATCH or DELETE instead."));
                 }
                 let declared: Vec<Option<SqlType>> =
                     statement.parameters.iter().map(|name| endpoint.type_of(name)).collect();
@@ -40,5 +40,5 @@ impl SqlSession {
 }
 
 fn neither() -> Error {
-    Error::unsupported("an endpoint runs queries, INSERT, UPDATE and DELETE, nothing else")
+    Error::unsupported("endpoints only support queries, INSERT, UPDATE and DELETE")
 }

@@ -1,4 +1,4 @@
-//! The SQL engine that entrances connect to.
+//! The SQL engine that the listeners connect to.
 
 use super::activity::Sessions;
 use super::advisory::Advisory;
@@ -26,36 +26,37 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// Planner states and first settings kept: one for each catalog in use and kind of session.
+/// Maximum number of cached planner states and of cached initial settings. There is one for each catalog in use and
+/// kind of session.
 const MAX_STATES: u64 = 64;
 
-/// How the engine behaves.
+/// Configuration of the SQL engine.
 #[derive(Clone, Debug)]
 pub struct EngineOptions {
-    /// Default of `lock_timeout`.
+    /// The default for `lock_timeout`.
     pub lock_timeout: Duration,
-    /// Default of `synchronous_commit`.
+    /// The default for `synchronous_commit`.
     pub synchronous_commit: bool,
-    /// Bound statements that sessions share, at most.
+    /// Maximum number of bound statements in the shared plan cache.
     pub plans: usize,
-    /// Answers that are kept, in bytes, at most.
+    /// Capacity of the result cache in bytes.
     pub answers: u64,
-    /// Whether statements are counted.
+    /// True if statement statistics are collected.
     pub statistics: bool,
 }
 
-/// Catalog's address, visibility of hidden columns, who looks.
+/// The catalog's address, whether hidden columns are visible, and the session's identity.
 type StateKey = (usize, bool, Identity);
 
-/// Catalog, user, role, and the settings that a client asks for.
+/// The catalog version, user, role, and the settings that the client requested.
 type StartupKey = (CatalogVersion, String, Option<String>, Vec<(String, String)>);
 
-/// What sessions share.
+/// State shared by all sessions.
 pub(crate) struct Shared {
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) jobs: Jobs,
     pub(crate) outside: Outside,
-    /// The threads for what takes longer.
+    /// The runtime for long-running work.
     pub(super) workers: OnceLock<Handle>,
     pub(super) partials: Partials,
     pub(super) read: Arc<Engine>,
@@ -64,14 +65,14 @@ pub(crate) struct Shared {
     pub(super) sessions: Sessions,
     pub(crate) tallies: Arc<Tallies>,
     options: EngineOptions,
-    /// What sessions begin with: each HTTP request has one.
+    /// Cached initial settings for sessions, because every HTTP request opens one.
     first_settings: moka::sync::Cache<StartupKey, Arc<Settings>>,
-    /// Planner states by catalog (its address, kept alive in the value), visibility of hidden columns, and who looks.
+    /// Cached planner states. The value keeps the catalog alive, so that its address stays unique as a key.
     states: moka::sync::Cache<StateKey, (Arc<Catalog>, Arc<SessionState>)>,
 }
 
 impl Shared {
-    /// Where the bytes of blobs are.
+    /// Returns the object store that holds blob data.
     ///
     /// # Errors
     /// `NotSupported`, `InvalidParameterValue`, `UndefinedObject`.
@@ -81,9 +82,10 @@ impl Shared {
         let known = catalog.object_store();
         match of {
             Objects::At(None) if !self.cluster.nodes().is_empty() => {
-                // The other nodes would not find them.
-                Err(Error::unsupported("a cluster keeps blobs at an object store, and there is none").hint(
-                    "CREATE SITE media ENGINE s3 OPTIONS (url 'https://host/bucket', access_key '…', secret_key '…')",
+                // Blobs in local files would not be accessible to the other nodes.
+                Err(Error::unsupported("storing blobs in a cluster requires an object store").hint(
+                    "Create one with CREATE SITE media ENGINE s3 OPTIONS (url 'https://host/bucket', access_key '...', \
+secret_key '...').",
                 ))
             }
             Objects::At(site) => services.objects(site),
@@ -91,7 +93,7 @@ impl Shared {
             Objects::Of(Blob { site: Some(name), .. }) => match known.filter(|site| site.name == *name) {
                 Some(site) => services.objects(Some(site)),
                 None => Err(Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" does not exist"))
-                    .detail("It keeps the bytes of this blob.")),
+                    .detail("The blob's data is stored at that site.")),
             },
         }
     }
@@ -154,15 +156,20 @@ impl Shared {
         })
     }
 
-    /// A session that no client has opened, with the privileges of a role. `of` tells it from others in `pg_stat_activity`.
+    /// Opens an internal session with the privileges of `role`. `relation` identifies it in `pg_stat_activity`.
     ///
     /// # Errors
     /// `Internal`.
-    pub(crate) fn own_session(self: &Arc<Self>, role: &str, of: RelationId, name: &str) -> Result<Box<SqlSession>> {
+    pub(crate) fn own_session(
+        self: &Arc<Self>,
+        role: &str,
+        relation: RelationId,
+        name: &str,
+    ) -> Result<Box<SqlSession>> {
         let mut settings = self.settings_of(role, self.cluster.catalog().is_superuser(role));
         settings.set("application_name", Some(name))?;
-        // Clients' numbers are positive.
-        let process_id = i32::try_from(of.0).unwrap_or(i32::MAX);
+        // Internal sessions have negative process IDs, because those of clients are positive.
+        let process_id = i32::try_from(relation.0).unwrap_or(i32::MAX);
         settings.opened();
         Ok(self.session(-process_id, role, Arc::new(settings), vec![]))
     }
@@ -172,12 +179,12 @@ impl Shared {
 pub struct SqlEngine(Arc<Shared>);
 
 impl SqlEngine {
-    /// An engine over a node, without services.
+    /// Creates an engine for a node, without external services.
     pub fn new(cluster: Arc<dyn Cluster>, workspace: Workspace, options: EngineOptions) -> Self {
         Self::with_services(cluster, workspace, options, None)
     }
 
-    /// An engine over a node, and the sites that keep blobs, topics and answers.
+    /// Creates an engine for a node, with the external services that store blobs, topics and cached results.
     pub fn with_services(
         cluster: Arc<dyn Cluster>,
         workspace: Workspace,
@@ -206,7 +213,7 @@ impl SqlEngine {
         }))
     }
 
-    /// Begins what the engine does by itself, which ends with it. Needs a tokio runtime.
+    /// Starts the engine's background jobs, which stop when it is dropped. Requires a tokio runtime.
     pub fn begin(&self) {
         self.0.workers.get_or_init(Handle::current);
         tokio::spawn(jobs::run(Arc::downgrade(&self.0)));
@@ -221,7 +228,7 @@ impl Database for SqlEngine {
                 ErrorKind::InvalidCatalog,
                 format!("database \"{}\" does not exist", startup.database),
             )
-            .hint("Atoll's database is called \"atoll\"."));
+            .hint("The only database is named \"atoll\"."));
         }
         let catalog = self.0.cluster.catalog();
         let Some(role) = catalog.roles.get(&startup.user).filter(|r| r.login) else {
@@ -238,11 +245,12 @@ impl Database for SqlEngine {
         let mut notices = vec![];
         for (name, value) in &startup.settings {
             match settings.set(name, Some(value)) {
-                // Drivers send the zone of their machine unasked. They are told the zone in force, and every time carries it.
+                // Drivers send their machine's time zone automatically, so an invalid one only causes a warning. The
+                // effective zone is reported to the client and included in every time value.
                 Err(error) if name.eq_ignore_ascii_case("timezone") => notices.push(Notice {
                     severity: "WARNING",
                     sqlstate: error.kind().sqlstate(),
-                    message: format!("{}: the session is in UTC", error.message()),
+                    message: format!("{}: using UTC for this session", error.message()),
                     hint: None,
                 }),
                 done => done?,
@@ -266,7 +274,7 @@ impl Database for SqlEngine {
     fn credentials(&self, user: &str) -> Option<Credentials> {
         let catalog = self.0.cluster.catalog();
         let role = catalog.roles.get(user).filter(|r| r.login)?;
-        // As an unknown user: nobody learns that the password was right.
+        // Treat the user as unknown, so that the client cannot learn whether the expired password was correct.
         if role.password.is_some() && role.valid_until.is_some_and(|until| until <= crate::clock::now()) {
             return None;
         }

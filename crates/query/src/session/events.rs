@@ -1,4 +1,5 @@
-//! Events in a session: those that wait are taken, and statements are run in which the topic's name means them.
+//! Event processing in a session: dequeues pending events, and runs statements in which the topic's name refers to
+//! them.
 
 use super::SqlSession;
 use super::bound::Bound as BoundStatement;
@@ -24,27 +25,27 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Rows of a batch that is read.
+/// Number of rows per scan batch.
 const BATCH: usize = 1024;
 
-/// An event that waits.
+/// A pending event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Event {
-    /// Its id.
+    /// The event's ID.
     pub(crate) id: String,
-    /// The position of the fragment in which it is, and waits.
+    /// The position of the fragment that stores the event and its pending entry.
     at: usize,
 }
 
 /// The rows of events, in the order in which a consumer must process them.
 pub(crate) struct Events {
-    /// The definition that the rows match.
+    /// The table definition that the rows match.
     pub(crate) topic: Arc<Table>,
     pub(crate) rows: Vec<Row>,
 }
 
 impl SqlSession {
-    /// The first events that wait, all or behind one, at most so many, in their order.
+    /// Returns up to `limit` pending events in order, starting after the ID `after` if it is given.
     pub(crate) async fn events_behind(
         &mut self,
         consumer: &Consumer,
@@ -68,10 +69,10 @@ impl SqlSession {
         Ok(found)
     }
 
-    /// Takes events, which wait no longer if the transaction commits: their rows.
+    /// Dequeues events and returns their rows. They are no longer pending once the transaction commits.
     ///
     /// # Errors
-    /// `SerializationFailure`: somebody else has taken one of them.
+    /// `SerializationFailure` if another transaction has dequeued one of them.
     pub(crate) async fn take_events(&mut self, consumer: &Consumer, events: &[Event]) -> Result<Events> {
         let txn = self.begin_statement().await?;
         let (topic, waiting) = (events_table(&txn, consumer.topic)?, events_table(&txn, consumer.waiting)?);
@@ -88,7 +89,7 @@ impl SqlSession {
                 return Err(taken_by_another());
             }
             txn.write(&waiting, gone).await?;
-            // They lie close together; what else lies there has been worked on, or will be.
+            // The IDs are close together, so scan their range and skip the events that belong to other batches.
             let (Some(first), Some(last)) = (ids.first(), ids.last()) else { continue };
             let range = KeyRange { lower: Bound::Included(vec![id(first)]), upper: Bound::Included(vec![id(last)]) };
             let key = topic.key_positions();
@@ -103,16 +104,17 @@ impl SqlSession {
         Ok(Events { topic, rows: taken })
     }
 
-    /// Returns `None` if the consumer must run once per event.
+    /// Returns the consumer's batch plan, or `None` if it must run once per event.
     pub(crate) fn batch_plan(&self, catalog: &Catalog, consumer: &Consumer) -> Result<Option<BatchPlan>> {
         let state = self.state(&self.catalog(), false)?;
         Ok(BatchPlan::of(catalog, state.scalar_functions(), consumer))
     }
 
-    /// Checks that a consumer and its plan, which were read from `catalog`, still hold in the transaction's catalog.
+    /// Checks that a consumer and its plan, which were read from `catalog`, are still valid in the transaction's
+    /// catalog.
     ///
     /// # Errors
-    /// `SerializationFailure`: they do not.
+    /// `SerializationFailure` if they have changed.
     pub(crate) fn check_plan(&self, catalog: &Catalog, consumer: &Consumer, plan: Option<&BatchPlan>) -> Result<()> {
         let current = self.catalog();
         if current.version == catalog.version {
@@ -174,8 +176,11 @@ impl SqlSession {
     ) -> Result<()> {
         let (sql, tree) = (statement.into(), Arc::new(changing(statement)?));
         let prepared = self.bind(sql, tree, &[]).await?;
-        let bound: Arc<BoundStatement> =
-            prepared.plan.clone().downcast().map_err(|_| Error::internal("a plan of another engine"))?;
+        let bound: Arc<BoundStatement> = prepared
+            .plan
+            .clone()
+            .downcast()
+            .map_err(|_| Error::internal("statement was prepared by a different engine"))?;
         let txn = self.begin_statement().await?;
         self.authorize(&bound, txn.catalog())?;
         let mut cx = self.context(&txn, &bound, vec![])?;
@@ -198,10 +203,10 @@ impl SqlSession {
         self.engine.tallies.count(&prepared, Some(&txn), &self.used, began, done).map(|_| ())
     }
 
-    /// Tries a consumer's statements for no events at all.
+    /// Validates a consumer's statements by running them with no events.
     pub(super) async fn check_consumer(&mut self, consumer: &ConsumerDefinition) -> Result<()> {
         let txn = self.begin_statement().await?;
-        // What is no topic is told by whoever makes the consumer.
+        // CREATE CONSUMER itself reports a relation that is not a topic.
         let catalog = txn.catalog();
         let topic = catalog.table(&consumer.topic).filter(|table| catalog.topics.contains_key(&table.id));
         let Some(topic) = topic else { return Ok(()) };
@@ -211,17 +216,17 @@ impl SqlSession {
                 && let Ast::Insert(Insert { table: TableObject::TableName(name), .. }) = &*ast
                 && catalog.at_broker(dml::target(&catalog, name)?.id).is_some()
             {
-                return Err(Error::unsupported("a consumer cannot send events to a broker")
+                return Err(Error::unsupported("consumer cannot send events to a broker")
                     .detail("The broker cannot commit together with the consumer's position."));
             }
-            // Places in it are none in what the client has sent.
+            // Error positions refer to the consumer's statements, not to the text that the client sent.
             self.run_for_events(statement, None, &topic.name, &nothing).await.map_err(Error::without_position)?;
         }
         txn.rollback_to(mark);
         Ok(())
     }
 
-    /// The transaction, for a statement that is made of calls to it.
+    /// Begins a statement that uses the transaction directly, and returns the transaction.
     pub(crate) async fn begin_statement(&mut self) -> Result<Arc<dyn Transaction>> {
         let txn = self.transaction()?;
         txn.begin_statement().await?;
@@ -229,7 +234,7 @@ impl SqlSession {
     }
 }
 
-/// A statement, which has to be one that changes rows.
+/// Parses a consumer statement, which must be DML.
 fn changing(statement: &str) -> Result<Statement> {
     let parsed = parse::parse(statement)?.pop().map(|item| item.statement);
     let changes = |ast: &Ast| match ast {
@@ -238,7 +243,7 @@ fn changing(statement: &str) -> Result<Statement> {
     };
     match parsed {
         Some(Statement::Sql(ast)) if changes(&ast) => Ok(Statement::Sql(ast)),
-        _ => Err(Error::unsupported("a consumer runs INSERT, UPDATE and DELETE, nothing else")),
+        _ => Err(Error::unsupported("consumers only support INSERT, UPDATE and DELETE")),
     }
 }
 
@@ -254,13 +259,13 @@ fn has_deferred_keys(catalog: &Catalog) -> bool {
     catalog.tables.values().flat_map(|table| &table.foreign_keys).any(|key| key.deferral == Deferral::Deferred)
 }
 
-/// A topic, or a table of its consumer.
+/// Returns the table of a topic or of one of its consumers.
 pub(crate) fn events_table(txn: &Arc<dyn Transaction>, id: RelationId) -> Result<Arc<Table>> {
     let table = txn.catalog().tables.get(&id).cloned();
-    table.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "the consumer was dropped meanwhile"))
+    table.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "consumer was dropped concurrently"))
 }
 
-/// Rows of a topic as a relation.
+/// Wraps a topic's rows in a table provider.
 fn relation_of(topic: &Table, events: &[Row]) -> Result<Arc<dyn TableProvider>> {
     let schema = rows::schema_of(visible(topic).map(|column| (column.name.as_str(), &column.ty)));
     let types: Vec<SqlType> = visible(topic).map(|column| column.ty.clone()).collect();
@@ -268,7 +273,7 @@ fn relation_of(topic: &Table, events: &[Row]) -> Result<Arc<dyn TableProvider>> 
     Ok(Arc::new(MemTable::try_new(schema, vec![vec![batch]]).map_err(read::map_error)?))
 }
 
-/// Whole rows of a part of a fragment.
+/// Reads all columns of the rows in a key range of a fragment.
 pub(crate) async fn scan_rows(
     txn: &Arc<dyn Transaction>,
     table: &Arc<Table>,

@@ -1,7 +1,8 @@
-//! `atoll.forwarding`: a client that chooses its node by where rows lie is told when it has chosen wrong.
+//! The `atoll.forwarding` setting, which notifies a routing client when it has sent a statement to the wrong node.
 //!
-//! Invariant: a statement is forwarded if it uses a fragment whose serving copies are all at other nodes. That is known when it has run, which for a query
-//! is behind its last row. Where it is refused, its transaction fails, so nothing of it lasts.
+//! Invariant: a statement counts as forwarded if it uses a fragment whose serving replicas are all on other nodes. This
+//! is only known after it has run, which for a query is after the last row. If the statement is rejected, its
+//! transaction fails, so it has no effect.
 
 use super::SqlSession;
 use super::bound::{Bound, Kind};
@@ -14,20 +15,20 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 
-/// What becomes of a statement that is forwarded.
+/// How a forwarded statement is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Forwarding {
-    /// It is answered.
+    /// The statement succeeds.
     #[default]
     On,
-    /// It is answered, with a notice.
+    /// The statement succeeds with a notice.
     Notice,
-    /// It fails.
+    /// The statement fails.
     Off,
 }
 
 impl Forwarding {
-    /// By the setting's value.
+    /// Parses the setting's value.
     pub(super) fn named(name: &str) -> Forwarding {
         match name {
             "notice" => Forwarding::Notice,
@@ -37,36 +38,36 @@ impl Forwarding {
     }
 }
 
-/// What a session keeps for it, from its first statement that is watched.
+/// A session's forwarding state, created when the first statement is checked.
 #[derive(Default)]
 pub(super) struct Forwarded(Option<Arc<Here>>);
 
 struct Here {
-    /// `None`: the process is a database by itself.
+    /// This node's ID, or `None` on a standalone server.
     node: Option<NodeId>,
-    /// That of the last statement, which may end while the session is not asked.
+    /// The notice for the last statement, whose stream may end outside any call to the session.
     notice: Mutex<Option<Notice>>,
 }
 
 impl Forwarded {
-    /// What the client has yet to be told.
+    /// Takes the notice that has not been sent to the client yet.
     pub(super) fn take_notice(&self) -> Option<Notice> {
         self.0.as_ref()?.notice.lock().take()
     }
 }
 
-/// A statement that is looked at when it has run.
+/// The forwarding check for a statement, performed when the statement ends.
 struct Watched {
     forwarding: Forwarding,
     here: Arc<Here>,
     catalog: Arc<Catalog>,
     used: Used,
-    /// Where statements are not counted, their transaction keeps what they have used.
+    /// If statement statistics are off, replica usage must be read from the transaction.
     uncounted: Option<Weak<dyn Transaction>>,
 }
 
 impl SqlSession {
-    /// What a statement has given, unless the setting refuses it.
+    /// Applies `atoll.forwarding` to a statement's result.
     pub(super) fn watch_forwarding(&mut self, prepared: &Prepared, done: Result<Execution>) -> Result<Execution> {
         let forwarding = self.settings.forwarding();
         let Some(txn) = self.current.txn().filter(|_| forwarding != Forwarding::On && uses_rows(prepared)) else {
@@ -86,7 +87,7 @@ impl SqlSession {
                     if let Some(batch) = batches.next().await {
                         return Some((batch, Some((batches, watched))));
                     }
-                    // By that, what it has used is told.
+                    // Dropping the stream records the replicas that it used.
                     drop(batches);
                     watched.end().err().map(|error| (Err(error), None))
                 });
@@ -97,7 +98,7 @@ impl SqlSession {
     }
 }
 
-/// Whether it is a query, an INSERT, an UPDATE or a DELETE.
+/// Returns true for a query, INSERT, UPDATE or DELETE.
 fn uses_rows(prepared: &Prepared) -> bool {
     let prepared = prepared.plan.downcast_ref::<Instance>().map_or(prepared, |instance| &*instance.of);
     prepared.plan.downcast_ref::<Bound>().is_some_and(|b| matches!(b.kind, Kind::Query | Kind::Keyed(_) | Kind::Change))
@@ -111,16 +112,16 @@ impl Watched {
         }
         let Some(message) = used.iter().find_map(|one| self.elsewhere(one.fragment)) else { return Ok(()) };
         if self.forwarding == Forwarding::Off {
-            return Err(
-                Error::new(ErrorKind::NotOwner, message).hint("Ask a node that has it, or SET atoll.forwarding = on.")
-            );
+            return Err(Error::new(ErrorKind::NotOwner, message)
+                .hint("Connect to a node that stores the fragment, or set atoll.forwarding to on."));
         }
         *self.here.notice.lock() =
             Some(Notice { severity: "NOTICE", sqlstate: ErrorKind::NotOwner.sqlstate(), message, hint: None });
         Ok(())
     }
 
-    /// Where a fragment lies, in words, if that is at other nodes alone. A database server is as near to this node as to any.
+    /// Returns the message for a fragment that is stored only on other nodes. An external database counts as local to
+    /// every node.
     fn elsewhere(&self, fragment: FragmentId) -> Option<String> {
         let this = self.here.node?;
         let (table, at) = self.catalog.fragment_by_id(fragment)?;
@@ -129,7 +130,7 @@ impl Watched {
         let nodes: Vec<String> =
             fragment.replicas.iter().map(|site| Some(other(site)?.0.to_string())).collect::<Option<_>>()?;
         Some(format!(
-            "node {} is not the owner of fragment \"{}\": in version {} of the catalog it lies at node {}",
+            "node {} is not the owner of fragment \"{}\": in catalog version {} it is stored on node {}",
             this.0,
             fragment.name,
             self.catalog.version.0,

@@ -1,6 +1,6 @@
-//! What this node has done in the last 24 hours, for plots without Prometheus: `atoll.history`.
+//! This node's activity over the last 24 hours, shown in `atoll.history` for charts that do not need Prometheus.
 //!
-//! Invariant: its periods follow each other without a gap, and the last one is still running.
+//! Invariant: the periods are contiguous, and the last one is still open.
 
 use super::tally::{Tally, Totals};
 use crate::clock;
@@ -9,30 +9,30 @@ use atoll_model::{Row, Value};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 
-/// Microseconds of a period, or a little more.
+/// Minimum length of a period in microseconds.
 const PERIOD: i64 = 10_000_000;
 
-/// Periods that are kept.
+/// Number of periods that are retained.
 const PERIODS: usize = 24 * 360;
 
 #[derive(Clone, Copy, Default)]
 struct Period {
     began: i64,
     statements: Totals,
-    /// The most seconds that an event has waited for a consumer.
+    /// The longest time, in seconds, that an event waited for a consumer.
     lag: Option<f64>,
 }
 
-/// The periods.
+/// The statistics of recent periods.
 #[derive(Default)]
 pub(crate) struct History {
-    /// The statements of the last one.
+    /// The statement statistics of the current period.
     pub(super) running: Tally,
     periods: Mutex<VecDeque<Period>>,
 }
 
 impl History {
-    /// Begins the next period, if it is time.
+    /// Starts the next period if the current one has elapsed.
     pub(crate) fn tick(&self, now: i64) {
         let mut periods = self.periods.lock();
         match periods.back_mut() {
@@ -46,14 +46,15 @@ impl History {
         periods.push_back(Period { began: now, ..Period::default() });
     }
 
-    /// An event has waited for so many seconds.
+    /// Records that an event waited `seconds` for a consumer.
     pub(crate) fn lags(&self, seconds: f64) {
         if let Some(last) = self.periods.lock().back_mut() {
             last.lag = Some(seconds.max(last.lag.unwrap_or_default()));
         }
     }
 
-    /// For each period: its beginning, seconds, statements, failures, rows, mean and 95th percentile in milliseconds, lag.
+    /// Returns one row per period: start, length in seconds, statements, failures, rows, mean and 95th percentile
+    /// latency in milliseconds, and lag.
     pub(super) fn rows(&self) -> Vec<Row> {
         let mut periods = self.periods.lock().clone();
         if let Some(last) = periods.back_mut() {

@@ -1,6 +1,8 @@
-//! A session's settings for leaderless tables. Two of them tell what its transactions have done, so their values are in its [`SessionClock`], not among the others.
+//! Session settings for leaderless tables. Two of them reflect what the session's transactions have done, so their
+//! values are stored in its [`SessionClock`] instead of with the other settings.
 //!
-//! Invariant: what `SET atoll.session_clock` adds is demanded from the next statement on, and no rollback takes it back.
+//! Invariant: versions added by `SET atoll.session_clock` are required from the next statement on, and a rollback does
+//! not remove them.
 
 use super::SqlSession;
 use atoll_model::leaderless::Clock;
@@ -12,7 +14,7 @@ use std::sync::Arc;
 pub(super) const SESSION_CLOCK: &str = "atoll.session_clock";
 pub(super) const LAST_WRITE: &str = "atoll.last_write";
 
-/// What was set of [`SESSION_CLOCK`], and has yet to be taken over.
+/// Changes to [`SESSION_CLOCK`] that have not been applied to the clock yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClockChange {
     resets: bool,
@@ -20,7 +22,7 @@ pub(super) struct ClockChange {
 }
 
 impl ClockChange {
-    /// `None`: RESET.
+    /// Records a SET, or a RESET if `text` is `None`.
     ///
     /// # Errors
     /// `InvalidParameterValue`.
@@ -31,7 +33,7 @@ impl ClockChange {
         };
         self.adds.extend(SessionClock::parse(text.trim()).ok_or_else(|| {
             Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for parameter \"{SESSION_CLOCK}\""))
-                .hint(format!("It takes what SHOW {SESSION_CLOCK} has given."))
+                .hint(format!("Use a value returned by SHOW {SESSION_CLOCK}."))
         })?);
         Ok(())
     }
@@ -45,7 +47,7 @@ impl ClockChange {
     }
 }
 
-/// The value of a setting, if it is one of the two.
+/// Returns the value of a setting that is stored in the session clock, or `None` for any other setting.
 pub(super) fn shown(name: &str, clock: &SessionClock, cluster: &dyn Cluster) -> Option<String> {
     if name.eq_ignore_ascii_case(SESSION_CLOCK) {
         clock.prune(|fragment, seen| cluster.is_everywhere(fragment, seen));
@@ -55,15 +57,15 @@ pub(super) fn shown(name: &str, clock: &SessionClock, cluster: &dyn Cluster) -> 
         .then(|| clock.achieved().map(|achieved| achieved.to_string()).unwrap_or_default())
 }
 
-/// The refusal of `FOR UPDATE` and `FOR SHARE`.
+/// Returns the error for `FOR UPDATE` or `FOR SHARE` on a leaderless table.
 pub(super) fn no_locks(table: &Table) -> Error {
     Error::unsupported(format!("FOR UPDATE and FOR SHARE are not supported with leaderless table \"{}\"", table.name))
-        .detail("A lock at one copy keeps nobody from writing at another.")
+        .detail("A lock on one replica does not prevent writes to another.")
         .hint("Use a counter, or replication = 'quorum'.")
 }
 
 impl SqlSession {
-    /// Has the session's clock be what was set.
+    /// Applies pending changes to the session's clock.
     pub(super) fn take_over_clock(&mut self) {
         if self.settings.clock.is_empty() {
             return;
@@ -72,15 +74,16 @@ impl SqlSession {
         if resets {
             self.clock.reset();
         }
-        // Not what names no fragment: it would be kept for ever.
+        // Skip entries that every replica already has or whose fragment does not exist, because they would be retained
+        // forever.
         let adds = adds.iter().filter(|(fragment, seen)| !self.engine.cluster.is_everywhere(*fragment, seen));
         adds.for_each(|(fragment, seen)| self.clock.saw(*fragment, seen, None));
     }
 
-    /// After a commit that has written.
+    /// Sends a notice with the number of replicas written, after a commit with writes.
     pub(super) fn report_write(&mut self) {
         if let Some(achieved) = self.clock.achieved() {
-            self.notice("NOTICE", "00000", format!("written to copies: {achieved}"));
+            self.notice("NOTICE", "00000", format!("written to replicas: {achieved}"));
         }
     }
 }

@@ -1,6 +1,7 @@
-//! What a session has under names: `pg_prepared_statements` and `pg_cursors`.
+//! A session's named objects, for `pg_prepared_statements` and `pg_cursors`.
 //!
-//! Invariant: statements that the client's protocol has named are known here only to be shown; they are the entrance's.
+//! Invariant: statements named through the client protocol are owned by the front end. They are tracked here only for
+//! display.
 
 use super::cursor::Cursors;
 use crate::clock;
@@ -9,13 +10,13 @@ use atoll_ports::session::Prepared;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A prepared statement with a name.
+/// A named prepared statement.
 #[derive(Clone)]
 pub(crate) struct Named {
     pub(super) prepared: Arc<Prepared>,
-    /// The text that prepared it.
+    /// The text of the statement that prepared it.
     sql: Arc<str>,
-    /// When that was, in microseconds since 1970.
+    /// The time of preparation in microseconds since the Unix epoch.
     since: i64,
 }
 
@@ -25,14 +26,14 @@ impl Named {
     }
 }
 
-/// Prepared statements by name. Statements that run share them, as they may be asked for.
+/// Prepared statements by name. The map is shared with running statements, which may query it.
 pub(crate) type Statements = Arc<HashMap<String, Named>>;
 
 fn text(text: &str) -> Value {
     Value::Text(text.to_owned())
 }
 
-/// The rows of `pg_prepared_statements`.
+/// Returns the rows of `pg_prepared_statements`.
 pub(super) fn statements(statements: &Statements, from_sql: bool) -> impl Iterator<Item = Row> {
     statements.iter().map(move |(name, named)| {
         let types = named.prepared.param_types.iter().map(|ty| {
@@ -45,14 +46,14 @@ pub(super) fn statements(statements: &Statements, from_sql: bool) -> impl Iterat
             Value::TimestampTz(named.since),
             Value::Array(types.collect()),
             Value::Bool(from_sql),
-            // Plans are made of the statement alone, or again for the parameters: nobody counts which.
+            // Generic and custom plans are not counted.
             Value::Int8(0),
             Value::Int8(0),
         ]
     })
 }
 
-/// The rows of `pg_cursors`.
+/// Returns the rows of `pg_cursors`.
 pub(super) fn cursors(cursors: &Cursors) -> Vec<Row> {
     let row = |(name, cursor): (&String, &super::cursor::Cursor)| {
         vec![

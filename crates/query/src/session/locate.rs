@@ -1,14 +1,14 @@
-//! Where a row lies: `atoll.locate(table, value, …)`.
+//! Finds the fragment that stores a row: `atoll.locate(table, value, …)`.
 
 use atoll_model::{ColumnId, Domain, Error, ErrorKind, Fragmentation, Result, Table, Value, Zone, text};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use std::sync::Arc;
 
-/// The position of the fragment that has the row with this primary key; without such a row, of the one that takes these values of the
-/// fragmentation key.
+/// Returns the position of the fragment that stores the row with this primary key. If there is no such row, treats the
+/// values as a fragmentation key.
 ///
 /// # Errors
-/// The values are those of neither key; those of sites.
+/// Fails if the values match neither key, or if a site fails.
 pub(super) async fn locate(
     txn: &dyn Transaction,
     table: &Arc<Table>,
@@ -17,7 +17,7 @@ pub(super) async fn locate(
 ) -> Result<Option<usize>> {
     let read = |positions: &[usize]| {
         if positions.len() != values.len() || positions.iter().any(|at| table.columns[*at].hidden) {
-            let message = format!("table \"{}\" has no key of {} columns", table.name, values.len());
+            let message = format!("table \"{}\" has no key with {} columns", table.name, values.len());
             return Err(Error::new(ErrorKind::InvalidParameterValue, message));
         }
         let value = |(at, value): (&usize, &&str)| text::parse_in(&table.columns[*at].ty, value, zone);
@@ -38,7 +38,7 @@ pub(super) async fn locate(
     }
     match read(&table.fragmentation_positions()) {
         Ok(values) if !matches!(table.fragmentation, Fragmentation::Derived { .. }) => {
-            // A salted key alone has no one fragment.
+            // A salted key does not identify a single fragment by itself.
             Ok(table.fragments.find(&values.iter().collect::<Vec<_>>(), &[]))
         }
         _ => key.map(|_| None),

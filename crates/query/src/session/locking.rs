@@ -1,10 +1,10 @@
-//! SELECT … FOR UPDATE / FOR SHARE, of the statement itself and of its subqueries.
+//! SELECT … FOR UPDATE / FOR SHARE, at the top level and in subqueries.
 //!
-//! A query that locks is run with the keys of its rows beside its own columns; the rows are locked in the query's order until LIMIT is
-//! reached. In READ COMMITTED, when a row had changed before it was locked, the query runs again on a newer snapshot, with the locks
-//! that it has: so what is returned is what the rows are now. A subquery that locks is run first and put in place as the rows it gave.
+//! A locking query is run with the keys of its rows as extra columns. The rows are locked in result order until LIMIT
+//! is reached. In READ COMMITTED, if a row changed before it was locked, the query runs again on a newer snapshot and
+//! keeps its locks, so it returns current rows. A locking subquery is run first and replaced by its result.
 //!
-//! Invariant: every row that is returned is locked, in every table that the clause means.
+//! Invariant: every returned row is locked in every table that the clause applies to.
 
 use super::context::StatementContext;
 use super::wildcards::expand_wildcards;
@@ -21,13 +21,13 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// How often a statement may meet rows that changed under it before it gives up with 40001.
+/// Number of attempts after concurrent row changes before a statement fails with SQLSTATE 40001.
 const MAX_RETRIES: u32 = 100;
 
-/// Rows that are tried beyond LIMIT at first, when locked ones are skipped.
+/// Number of extra rows initially read beyond LIMIT with SKIP LOCKED.
 const SPARE: u64 = 32;
 
-/// Whether a statement or one of its subqueries locks rows.
+/// Returns true if a statement or one of its subqueries locks rows.
 pub(crate) fn locks(ast: &Ast) -> bool {
     struct Finder;
     impl Visitor for Finder {
@@ -39,7 +39,7 @@ pub(crate) fn locks(ast: &Ast) -> bool {
     syntax::visit(ast, &mut Finder).is_break()
 }
 
-/// The statement as the planner sees it: without locks.
+/// Removes all locking clauses, which the planner does not support.
 pub(crate) fn without_locks(mut ast: Ast) -> Ast {
     struct Stripper;
     impl VisitorMut for Stripper {
@@ -53,10 +53,10 @@ pub(crate) fn without_locks(mut ast: Ast) -> Ast {
     ast
 }
 
-/// Puts the rows of every locking subquery in its place. The statement's own lock clause, if it is a query, is left.
+/// Runs every locking subquery and replaces it with its rows. The top-level locking clause of a query is left in place.
 ///
 /// # Errors
-/// Those of locks and of the subqueries.
+/// Returns lock errors and errors from the subqueries.
 pub(crate) async fn settle_subqueries(cx: &StatementContext, ast: &mut Ast) -> Result<()> {
     let own = match ast {
         Ast::Query(query) => std::mem::take(&mut query.locks),
@@ -65,17 +65,15 @@ pub(crate) async fn settle_subqueries(cx: &StatementContext, ast: &mut Ast) -> R
     while let Some(query) = next_locking(ast) {
         if let Some(name) = outer_with(ast, &query) {
             return Err(Error::unsupported(format!(
-                "FOR UPDATE in a subquery that reads \"{name}\" of a WITH around it is not supported"
+                "FOR UPDATE in a subquery that references outer WITH query \"{name}\" is not supported"
             ))
-            .hint("Put the query of that WITH into the subquery."));
+            .hint("Move the WITH query into the subquery."));
         }
         let names = output_names(cx, &query).await?;
         let (types, rows) = match run(cx, &query).await {
             Err(e) if e.kind() == ErrorKind::UndefinedColumn => {
-                return Err(Error::unsupported(
-                    "FOR UPDATE in a subquery that looks at the query around it is not supported",
-                )
-                .detail(e.message().to_owned()));
+                return Err(Error::unsupported("FOR UPDATE in a correlated subquery is not supported")
+                    .detail(e.message().to_owned()));
             }
             other => other?,
         };
@@ -88,7 +86,7 @@ pub(crate) async fn settle_subqueries(cx: &StatementContext, ast: &mut Ast) -> R
     Ok(())
 }
 
-/// The innermost first subquery that locks.
+/// Returns the first innermost subquery that has a locking clause.
 fn next_locking(ast: &Ast) -> Option<Query> {
     struct Finder(Option<Query>);
     impl Visitor for Finder {
@@ -106,11 +104,12 @@ fn next_locking(ast: &Ast) -> Option<Query> {
     finder.0
 }
 
-/// A name of a WITH outside of a query that the query reads from: by itself, it would mean a table by that.
+/// Returns the name of an outer WITH query that `query` references. If `query` ran on its own, that name would resolve
+/// to a table.
 fn outer_with(ast: &Ast, query: &Query) -> Option<String> {
     let mut around = names_of_with(ast);
     for name in names_of_with(query) {
-        // Each is defined once more around it.
+        // `ast` contains `query`, so remove the names that `query` defines itself.
         around.iter().position(|other| *other == name).map(|at| around.swap_remove(at));
     }
     let mut found = None;
@@ -124,7 +123,7 @@ fn outer_with(ast: &Ast, query: &Query) -> Option<String> {
     found
 }
 
-/// What WITH defines anywhere in a tree.
+/// Returns the names of all WITH queries in a syntax tree.
 fn names_of_with(tree: &impl Visit) -> Vec<String> {
     struct Finder(Vec<String>);
     impl Visitor for Finder {
@@ -162,10 +161,10 @@ async fn output_names(cx: &StatementContext, query: &Query) -> Result<Vec<String
     Ok(plan.schema().fields().iter().map(|f| f.name().clone()).collect())
 }
 
-/// A query that gives these rows.
+/// Builds a query that returns the given rows.
 ///
 /// # Errors
-/// `Internal` when a type's name cannot be read back.
+/// `Internal` if a type name cannot be parsed back.
 pub(crate) fn constant_query(names: &[String], types: &[SqlType], rows: &[Row]) -> Result<Query> {
     let literal = |ty: &SqlType, value: &Value| params::literal(ty, value).map(|e| e.to_string());
     let sql = if rows.is_empty() {
@@ -188,25 +187,25 @@ pub(crate) fn constant_query(names: &[String], types: &[SqlType], rows: &[Row]) 
     };
     match super::sql::parse_one(&sql)? {
         Ast::Query(query) => Ok(*query),
-        other => Err(Error::internal(format!("{other} is no query"))),
+        other => Err(Error::internal(format!("statement is not a query: {other}"))),
     }
 }
 
-/// A table of FROM whose rows are to be locked.
+/// A table in FROM whose rows must be locked.
 struct Target {
     table: Arc<Table>,
     alias: String,
     mode: LockMode,
     wait: LockWait,
-    /// Columns that place and name a row, and where the query has them.
+    /// The columns that locate and identify a row. `first` is their offset among the columns added to the query.
     columns: Vec<usize>,
     first: usize,
 }
 
-/// Whether a query's own lock clause can be honoured: what a client asks before running it.
+/// Checks that a query's top-level locking clause is supported, so that errors are reported at prepare time.
 ///
 /// # Errors
-/// `NotSupported` with the reason; `UndefinedTable` for names after OF.
+/// `NotSupported`, or `UndefinedTable` for an unknown name after OF.
 pub(crate) fn check(catalog: &Catalog, query: &Query) -> Result<()> {
     targets(catalog, query).map(|_| ())
 }
@@ -262,7 +261,7 @@ fn targets(catalog: &Catalog, query: &Query) -> Result<Vec<Target>> {
     Ok(found)
 }
 
-/// The members of FROM, those of parentheses as well.
+/// Collects the items of a FROM clause, including those in parenthesized joins.
 pub(crate) fn collect<'q>(from: &'q TableWithJoins, factors: &mut Vec<&'q TableFactor>) {
     for factor in std::iter::once(&from.relation).chain(from.joins.iter().map(|j| &j.relation)) {
         match factor {
@@ -272,7 +271,7 @@ pub(crate) fn collect<'q>(from: &'q TableWithJoins, factors: &mut Vec<&'q TableF
     }
 }
 
-/// What a member of FROM is called.
+/// Returns the alias or name of a FROM item.
 pub(crate) fn alias_of(factor: &TableFactor) -> Option<String> {
     match factor {
         TableFactor::Table { alias: Some(a), .. }
@@ -283,7 +282,7 @@ pub(crate) fn alias_of(factor: &TableFactor) -> Option<String> {
     }
 }
 
-/// The table whose rows a member of FROM has; `None`: it has rows of no table (a function, a CTE).
+/// Returns the table behind a FROM item, or `None` for an item such as a function or CTE.
 fn lockable(catalog: &Catalog, factor: &TableFactor, ctes: &[String]) -> Result<Option<Arc<Table>>> {
     match factor {
         TableFactor::Table { name, args: None, .. } => {
@@ -297,18 +296,18 @@ fn lockable(catalog: &Catalog, factor: &TableFactor, ctes: &[String]) -> Result<
                 return Ok(Some(table.clone()));
             }
             if catalog.view(&name).is_some() {
-                return Err(Error::unsupported(format!("FOR UPDATE of the view \"{name}\" is not supported"))
-                    .hint("Lock the rows of the tables that it reads."));
+                return Err(Error::unsupported(format!("FOR UPDATE on view \"{name}\" is not supported"))
+                    .hint("Lock the rows of the view's underlying tables instead."));
             }
             if catalog.table(&name).is_some_and(|table| catalog.at_broker(table.id).is_some()) {
                 return Err(Error::unsupported(format!(
-                    "events of topic \"{name}\" are at a broker, and have no locks"
+                    "cannot lock events of topic \"{name}\" because they are stored on a broker"
                 )));
             }
             Ok(catalog.table(&name).cloned())
         }
-        TableFactor::Derived { .. } => Err(Error::unsupported("FOR UPDATE of a subquery in FROM is not supported")
-            .hint("Put FOR UPDATE into the subquery, or name the tables to lock after OF.")),
+        TableFactor::Derived { .. } => Err(Error::unsupported("FOR UPDATE on a subquery in FROM is not supported")
+            .hint("Move FOR UPDATE into the subquery, or list the tables to lock after OF.")),
         _ => Ok(None),
     }
 }
@@ -342,10 +341,10 @@ fn add(found: &mut Vec<Target>, table: Arc<Table>, alias: String, clause: &LockC
     found.push(Target { table, alias, mode, wait, columns, first: 0 });
 }
 
-/// Runs a query and locks its rows; parameters are in place.
+/// Runs a query and locks its rows. Its parameters must already be substituted.
 ///
 /// # Errors
-/// Those of the query and of locks.
+/// Returns query errors and lock errors.
 pub(crate) async fn run(cx: &StatementContext, query: &Query) -> Result<(Vec<SqlType>, Vec<Row>)> {
     for _ in 0..MAX_RETRIES {
         let catalog = cx.txn.catalog();
@@ -354,16 +353,19 @@ pub(crate) async fn run(cx: &StatementContext, query: &Query) -> Result<(Vec<Sql
         }
         cx.txn.begin_statement().await?;
     }
-    Err(Error::new(ErrorKind::SerializationFailure, "rows kept changing under the statement").hint("Run it again."))
+    Err(Error::new(ErrorKind::SerializationFailure, "could not complete statement due to repeated concurrent updates")
+        .hint("Retry the statement."))
 }
 
-/// One attempt; `None`: a row was no longer what the query saw.
+/// Makes one attempt. Returns `None` if a row changed after the query read it.
 async fn attempt(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Result<Option<(Vec<SqlType>, Vec<Row>)>> {
     let mut targets = targets(catalog, query)?;
     let mut keyed = query.clone();
     keyed.locks.clear();
     let hidden = targets.iter().any(|t| t.table.has_hidden_key());
-    let SetExpr::Select(select) = keyed.body.as_mut() else { return Err(Error::internal("not a SELECT")) };
+    let SetExpr::Select(select) = keyed.body.as_mut() else {
+        return Err(Error::internal("locking query is not a SELECT"));
+    };
     if hidden {
         expand_wildcards(catalog, select)?;
     }
@@ -398,7 +400,7 @@ async fn attempt(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Res
             && found == limit
             && (kept.len() as u64) < end
         {
-            // Too many were locked by others: look further.
+            // Other transactions hold too many of these rows, so read more.
             tried = Some(limit.saturating_mul(8));
             continue;
         }
@@ -410,7 +412,7 @@ async fn attempt(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Res
     }
 }
 
-/// Locks rows; returns those that could be locked, `None` when one is no longer what it was.
+/// Locks rows and returns those that were locked. Returns `None` if one of them has changed.
 async fn lock(
     cx: &StatementContext,
     targets: &[Target],
@@ -465,7 +467,8 @@ impl Target {
         FragmentRef { table: self.table.clone(), at }
     }
 
-    /// Fragment and key of the row that a row of the query comes from; `None`: from none (the other side of an outer join).
+    /// Returns the fragment and key of the table row behind a result row. Returns `None` for the NULL-extended side of
+    /// an outer join.
     async fn place(&self, cx: &StatementContext, width: usize, row: &Row) -> Result<Option<(usize, Vec<Value>)>> {
         let mut whole = vec![Value::Null; self.table.columns.len()];
         for (value, at) in row[width + self.first..].iter().zip(&self.columns) {
@@ -486,7 +489,7 @@ struct Window {
 }
 
 impl Window {
-    /// Takes them out of a query.
+    /// Removes LIMIT and OFFSET from a query and evaluates them.
     async fn take(cx: &StatementContext, query: &mut Query) -> Result<Window> {
         let (mut limit, mut offset) = match query.limit_clause.take() {
             None => (None, None),
@@ -495,7 +498,7 @@ impl Window {
         };
         if let Some(fetch) = query.fetch.take() {
             if fetch.with_ties || fetch.percent {
-                return Err(Error::unsupported("FETCH … WITH TIES and SKIP LOCKED cannot be used together"));
+                return Err(Error::unsupported("SKIP LOCKED and WITH TIES options cannot be used together"));
             }
             limit = limit.or(fetch.quantity).or_else(|| Some(Expr::Value(Literal::Number("1".into(), false).into())));
         }

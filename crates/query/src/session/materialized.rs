@@ -1,4 +1,4 @@
-//! Tables that are filled by a query: CREATE TABLE … AS, and materialized views.
+//! Tables that are populated by a query: CREATE TABLE … AS and materialized views.
 
 use super::SqlSession;
 use super::bound::Bound;
@@ -15,7 +15,8 @@ use datafusion::arrow::datatypes::{DataType, Schema};
 use std::sync::Arc;
 
 impl SqlSession {
-    /// REFRESH MATERIALIZED VIEW. Readers go on with the old rows until it commits; whoever defines something waits only while the new ones are written.
+    /// Executes REFRESH MATERIALIZED VIEW. Readers see the old rows until it commits. DDL is blocked only while the new
+    /// rows are written.
     pub(super) async fn refresh(
         &mut self,
         cx: &StatementContext,
@@ -47,11 +48,11 @@ impl SqlSession {
         Ok(Execution::Done { tag: "REFRESH MATERIALIZED VIEW", rows: None })
     }
 
-    /// What a view's query gives. Of its aggregates, only fragments that have changed are read.
+    /// Runs a view's query. Aggregates only read the fragments that have changed since the last refresh.
     async fn rows_of_view(&mut self, cx: &StatementContext, query: &str) -> Result<(Vec<SqlType>, Vec<Row>)> {
         let (catalog, ast) = (cx.txn.catalog(), super::sql::parse_one(query)?);
         let Some(on) = self.dependence(&catalog, &ast)? else { return cx.query_rows(query).await };
-        // All snapshots are taken together, though the fragments are read one after the other.
+        // Take all snapshots together, although the fragments are read sequentially.
         for table in on.tables.iter().filter_map(|id| catalog.tables.get(id)) {
             (0..table.fragments.len())
                 .for_each(|at| _ = cx.txn.site_for_read(&FragmentRef { table: table.clone(), at }));
@@ -61,8 +62,9 @@ impl SqlSession {
         Ok((context::types_of(&schema)?, rows))
     }
 
-    /// A statement's context in which functions and views, too, see another role at work: nobody's query does more for whoever refreshes it.
-    /// If `stored` is given, it replaces the session's time zone and date style.
+    /// Creates a statement context that runs as `role`, including in functions and views, so that a view's query never
+    /// gains the privileges of the role that refreshes it. If `stored` is given, it replaces the session's time zone
+    /// and date style.
     fn context_of(
         &mut self,
         txn: &Arc<dyn Transaction>,
@@ -83,7 +85,8 @@ impl SqlSession {
     }
 }
 
-/// Lets a view's columns hold all digits of its query's averages and quotients: else it would depend on the rows whether a refresh succeeds.
+/// Widens the scale of a view's columns to hold all digits of averages and quotients. Otherwise a refresh could fail
+/// depending on the data.
 pub(super) fn keep_digits(columns: &mut [NewColumn], computed: &Schema) {
     for (column, field) in columns.iter_mut().zip(computed.fields()) {
         if let (DataType::Decimal128(precision, held), DataType::Decimal128(_, scale)) =
@@ -95,11 +98,11 @@ pub(super) fn keep_digits(columns: &mut [NewColumn], computed: &Schema) {
     }
 }
 
-/// Puts what a query gave into a table that this transaction has made or emptied, and says how many rows that are.
+/// Inserts a query's result into a table that this transaction has created or emptied. Returns the number of rows.
 pub(super) async fn fill(cx: &StatementContext, name: &str, found: (Vec<SqlType>, Vec<Row>)) -> Result<u64> {
     let (types, rows) = found;
     let catalog = cx.txn.catalog();
-    let table = catalog.table(name).ok_or_else(|| Error::internal("the new table is not in the catalog"))?;
+    let table = catalog.table(name).ok_or_else(|| Error::internal("new table is missing from the catalog"))?;
     cx.txn.lock_table(table, TableLock::Write).await?;
     let mut whole = Vec::with_capacity(rows.len());
     for row in rows {

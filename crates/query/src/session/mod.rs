@@ -1,6 +1,7 @@
-//! Sessions: what a client's statements mean in their order.
+//! SQL sessions: the state that a client's statements share, and their execution in order.
 //!
-//! A statement is parsed once, bound to a [`bound::Bound`] when it is prepared, and run as often as asked. Whatever fails inside a transaction block marks the block as failed.
+//! A statement is parsed once, bound to a [`bound::Bound`] when it is prepared, and can then run any number of times.
+//! Any error inside a transaction block marks the block as failed.
 
 mod access;
 mod activity;
@@ -86,16 +87,16 @@ pub(crate) struct SqlSession {
     process_id: i32,
     settings: Arc<Settings>,
     pending_settings: access::PendingSettings,
-    /// Settings as they were when the transaction began, to return to when it is rolled back.
+    /// The settings at the start of the transaction, which are restored on rollback.
     settings_before: Option<Arc<Settings>>,
     current: Current,
-    /// Options of the transaction block, until its first statement fixes them.
+    /// The options of the transaction block, until its first statement fixes them.
     block_options: Option<BranchOptions>,
-    /// Several statements have come in one text, and are a block without BEGIN.
+    /// True if several statements arrived in one query string, and so form a block without BEGIN.
     is_implicit_block: bool,
-    /// By PREPARE.
+    /// Statements prepared with PREPARE.
     named: listed::Statements,
-    /// By the client's protocol.
+    /// Statements prepared through the client protocol.
     sent: listed::Statements,
     cursors: cursor::Cursors,
     sequences: Arc<Mutex<SequenceValues>>,
@@ -119,12 +120,12 @@ impl SqlSession {
         }
     }
 
-    /// Who the session is at present.
+    /// Returns the session's current identity.
     fn identity(&self) -> &Identity {
         self.settings.identity()
     }
 
-    /// The transaction in which the next statement runs.
+    /// Returns the transaction for the next statement, beginning one if necessary.
     fn transaction(&mut self) -> Result<Arc<dyn Transaction>> {
         let options = self.block_options.unwrap_or_else(|| self.options());
         let cluster = self.engine.cluster.clone();
@@ -135,7 +136,8 @@ impl SqlSession {
         Ok(txn.clone())
     }
 
-    /// The same, for a statement; `reads_once`: it is the only one in it, and reads.
+    /// Returns the transaction for a statement. `reads_once` means that the statement is the only one in the
+    /// transaction, and only reads.
     fn transaction_of(&mut self, reads_once: bool) -> Result<Arc<dyn Transaction>> {
         let txn = self.transaction()?;
         if reads_once {
@@ -144,7 +146,7 @@ impl SqlSession {
         Ok(txn)
     }
 
-    /// The catalog that names are resolved in when a statement is prepared.
+    /// Returns the catalog used to resolve names when a statement is prepared.
     fn catalog(&self) -> Arc<Catalog> {
         self.current.txn().map_or_else(|| self.engine.cluster.catalog(), |txn| txn.catalog())
     }
@@ -189,7 +191,7 @@ impl SqlSession {
         })
     }
 
-    /// Settings that functions of earlier statements have changed.
+    /// Applies the setting changes that earlier statements made through `set_config`.
     fn take_over_settings(&mut self) {
         let pending = std::mem::take(&mut *self.pending_settings.lock());
         if !pending.is_empty() {
@@ -199,12 +201,12 @@ impl SqlSession {
             let settings = Arc::make_mut(&mut self.settings);
             let set = if local { settings.set_local(&name, Some(&value)) } else { settings.set(&name, Some(&value)) };
             if let Err(error) = set {
-                tracing::error!(%error, name, "a setting that was checked is refused");
+                tracing::error!(%error, name, "could not apply a previously validated setting");
             }
         }
     }
 
-    /// The transaction has ended: settings and cursors that belong to it go with it.
+    /// Releases the settings, cursors and advisory locks of a transaction that has ended.
     async fn ended(&mut self, committed: bool) {
         self.block_options = None;
         if let Some(before) = self.settings_before.take()
@@ -225,12 +227,12 @@ impl SqlSession {
         self.notices.push(Notice { severity, sqlstate, message: message.into(), hint: None });
     }
 
-    /// Commits what is open. False: it had failed and was rolled back.
+    /// Commits the open transaction. Returns false if it had failed and was rolled back instead.
     async fn commit(&mut self) -> Result<bool> {
         if let Some(txn) = self.current.txn().filter(|_| !self.current.is_failed())
             && let Some(outgoing) = crate::broker::Outgoing::of(&**txn)
         {
-            // It has written nothing else, and so needs no commit, which could still fail.
+            // The transaction has no other writes, so skip the commit, which could fail.
             self.current.rollback();
             return Box::pin(self.engine.outside.send(outgoing?)).await.map(|()| true);
         }
@@ -246,7 +248,7 @@ impl SqlSession {
         committed
     }
 
-    /// Ends the transaction of a statement by itself.
+    /// Ends the implicit transaction of a statement outside a transaction block.
     async fn end_statement(&mut self, failed: bool) -> Result<()> {
         self.take_over_settings();
         if failed {
@@ -336,8 +338,10 @@ impl Session for SqlSession {
     }
 
     async fn prepare(&mut self, statement: Parsed, param_types: &[Option<SqlType>]) -> Result<Arc<Prepared>> {
-        let tree =
-            statement.tree.downcast::<Statement>().map_err(|_| Error::internal("a syntax tree of another engine"))?;
+        let tree = statement
+            .tree
+            .downcast::<Statement>()
+            .map_err(|_| Error::internal("statement was parsed by a different engine"))?;
         for name in crate::ddl::reduced_digits(&tree) {
             self.notice(
                 "WARNING",
@@ -370,7 +374,7 @@ impl Session for SqlSession {
             () = deadline(timeout), if !timeout.is_zero() => Err(timed_out()),
             result = interrupt.during(self.run(prepared, params)) => result,
         };
-        // What the engine asks for itself is no load.
+        // Internal sessions are not counted in the statistics.
         let is_own = self.process_id < 0;
         let result = if is_own {
             result
@@ -439,7 +443,7 @@ impl Session for SqlSession {
 
     fn changed_settings(&mut self) -> Vec<(String, String)> {
         self.take_over_settings();
-        // Settings that are in use elsewhere are copied to be changed.
+        // Check first, because `make_mut` copies the settings if they are shared.
         if self.settings.has_changed() { Arc::make_mut(&mut self.settings).take_changed() } else { vec![] }
     }
 
@@ -450,7 +454,7 @@ impl Session for SqlSession {
 
     fn take_usage(&mut self) -> Usage {
         let mut copies = std::mem::take(&mut *self.used.lock());
-        // A statement that is not counted leaves them with its transaction.
+        // For statements that are not counted, the replica usage is still recorded in the transaction.
         copies.extend(self.current.txn().into_iter().flat_map(|txn| txn.take_uses()));
         Usage { copies, reads_followers: self.settings.read_consistency() == ReadConsistency::Follower }
     }
@@ -464,7 +468,7 @@ impl Session for SqlSession {
     }
 }
 
-/// A result of one text column.
+/// Returns a result with a single text column.
 fn text_rows(name: &str, lines: Vec<String>, tag: &'static str) -> Execution {
     let columns = vec![ResultColumn::new(name, SqlType::Text)];
     Execution::Rows { columns, rows: lines.into_iter().map(|l| vec![Value::Text(l)]).collect(), tag }

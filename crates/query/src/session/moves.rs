@@ -1,4 +1,5 @@
-//! MOVE FRAGMENT, CANCEL MOVE, REBALANCE and their like: what moves goes on without the session, so none is part of a transaction.
+//! MOVE FRAGMENT, CANCEL MOVE, REBALANCE and related statements. Their work continues independently of the session, so
+//! they cannot be part of a transaction.
 
 use super::SqlSession;
 use crate::pg::parse::Statement;
@@ -9,7 +10,7 @@ use atoll_ports::repair::Repair;
 use atoll_ports::session::Execution;
 
 impl SqlSession {
-    /// Runs one of the two.
+    /// Executes MOVE FRAGMENT or CANCEL MOVE.
     pub(super) async fn move_fragment(&mut self, statement: &Statement) -> Result<Execution> {
         let cluster = self.engine.cluster.clone();
         let catalog = cluster.catalog();
@@ -17,7 +18,7 @@ impl SqlSession {
         let (fragment, table, tag) = match statement {
             Statement::MoveFragment { fragment, table, .. } => (fragment, table, "MOVE FRAGMENT"),
             Statement::CancelMove { fragment, table } => (fragment, table, "CANCEL MOVE"),
-            _ => return Err(Error::internal("a statement that moves nothing")),
+            _ => return Err(Error::internal("statement is not MOVE FRAGMENT or CANCEL MOVE")),
         };
         self.outside_of_blocks(tag)?;
         let (table, at) = catalog.fragment_named(table.as_deref(), fragment)?;
@@ -32,12 +33,12 @@ impl SqlSession {
         Ok(Execution::Done { tag, rows: None })
     }
 
-    /// REBUILD FRAGMENT, ACCEPT DATA LOSS.
+    /// Executes REBUILD FRAGMENT or ACCEPT DATA LOSS.
     pub(super) async fn repair(&mut self, repair: &Repair) -> Result<Execution> {
         let cluster = self.engine.cluster.clone();
         let (tag, action) = match repair {
             Repair::Rebuild { .. } => ("REBUILD FRAGMENT", "rebuild a replica"),
-            Repair::AcceptLoss(_) => ("ACCEPT DATA LOSS", "accept a loss of data"),
+            Repair::AcceptLoss(_) => ("ACCEPT DATA LOSS", "accept data loss"),
         };
         privileges::administrator(&cluster.catalog(), &self.identity().current_user, action)?;
         self.outside_of_blocks(tag)?;
@@ -47,7 +48,7 @@ impl SqlSession {
         Ok(Execution::Done { tag, rows: None })
     }
 
-    /// ADD NODE.
+    /// Executes ADD NODE.
     pub(super) async fn add_node(&mut self, address: &str) -> Result<Execution> {
         let cluster = self.engine.cluster.clone();
         privileges::administrator(&cluster.catalog(), &self.identity().current_user, "add a node")?;
@@ -56,7 +57,7 @@ impl SqlSession {
         Ok(Execution::Done { tag: "ADD NODE", rows: None })
     }
 
-    /// REBALANCE, DRAIN NODE, REMOVE NODE.
+    /// Executes REBALANCE, DRAIN NODE or REMOVE NODE.
     pub(super) async fn rebalance(&mut self, order: RebalanceOrder) -> Result<Execution> {
         let cluster = self.engine.cluster.clone();
         privileges::administrator(&cluster.catalog(), &self.identity().current_user, "move fragments between nodes")?;

@@ -17,7 +17,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Statement as Ast, Value as Literal};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// Fractional digits that an operand always keeps. They leave room for any `bigint`.
+/// Minimum number of fractional digits that an operand keeps. This leaves room for any `bigint`.
 const KEPT_DIGITS: i8 = 18;
 
 /// Shortens the parameters that are operands of the statement.
@@ -42,8 +42,8 @@ fn is_long(value: &Value) -> bool {
     }
 }
 
-/// Cuts off the digits after the first `kept`. The last one is not 0 afterwards, so the value stays strictly between
-/// the same two numbers of a smaller scale.
+/// Truncates a value to `kept` fractional digits. If nonzero digits are dropped, the last digit is made nonzero, so the
+/// value stays strictly between the same two numbers of a smaller scale.
 fn truncate(value: &mut Value, kept: i8) {
     match value {
         Value::Numeric(unscaled, scale) if *scale > kept => {
@@ -57,7 +57,7 @@ fn truncate(value: &mut Value, kept: i8) {
     }
 }
 
-/// The parameters that are compared or computed with something other than parameters.
+/// Returns the parameters that are compared or combined with something other than parameters.
 fn operands(ast: &Ast) -> BTreeSet<usize> {
     fn parameter(expr: &Expr) -> Option<usize> {
         match expr {
@@ -83,7 +83,8 @@ fn operands(ast: &Ast) -> BTreeSet<usize> {
     found
 }
 
-/// The largest scale among the statement's casts, its literals, and the columns of the tables that it reads or writes.
+/// Returns the largest scale among the statement's casts, its literals, and the columns of the tables that it reads or
+/// writes.
 fn widest_scale(ast: &Ast, catalog: &Catalog) -> i8 {
     let mut widest = 0;
     let _ = syntax::expressions(ast, |expr| {

@@ -1,6 +1,6 @@
-//! What is kept of a query between its runs: its optimized plan with the parameters open, and its small plan if it has one.
+//! The cached form of a query: its optimized plan with unbound parameters, and its small plan if it has one.
 //!
-//! Invariant: it holds for one catalog, by pointer.
+//! Invariant: it is valid for one catalog, identified by pointer.
 
 use super::describe;
 use crate::dml::params;
@@ -14,25 +14,27 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use std::sync::{Arc, OnceLock};
 
-/// A query, optimized.
+/// An optimized query.
 pub(super) struct Optimized {
     pub(super) catalog: Arc<Catalog>,
     pub(super) plan: LogicalPlan,
-    /// As what the plan takes its parameters, by position.
+    /// The field that the plan expects for each parameter, by position.
     parameters: Vec<Option<FieldRef>>,
     small: OnceLock<Option<SmallPlan>>,
 }
 
 impl Optimized {
+    /// Wraps an optimized plan that has `parameters` parameters.
+    ///
     /// # Errors
-    /// A parameter has two types.
+    /// Fails if a parameter is used with two different types.
     pub(super) fn new(catalog: Arc<Catalog>, plan: LogicalPlan, parameters: usize) -> Result<Arc<Optimized>> {
         let mut fields = plan.get_parameter_fields().map_err(read::map_error)?;
         let parameters = (1..=parameters).map(|number| fields.remove(&format!("${number}")).flatten()).collect();
         Ok(Arc::new(Optimized { catalog, plan, parameters, small: OnceLock::new() }))
     }
 
-    /// Whether [`Optimized::compile`] was called.
+    /// Returns true if [`Optimized::compile`] has been called.
     pub(super) fn is_compiled(&self) -> bool {
         self.small.get().is_some()
     }
@@ -45,7 +47,8 @@ impl Optimized {
         self.small.get()?.as_ref()
     }
 
-    /// Parameters as the plan takes them; `None`: one is missing, or would be rounded, and so compared with something else.
+    /// Converts parameter values to the types that the plan expects. Returns `None` if one is missing or would be
+    /// rounded, which could change a comparison.
     pub(super) fn arguments(
         &self,
         values: &[Value],
@@ -59,7 +62,7 @@ impl Optimized {
         each.map(|((value, ty), wanted)| argument(value, ty, wanted.as_ref(), zone)).collect()
     }
 
-    /// The plan with those in place.
+    /// Returns the plan with the arguments substituted.
     pub(super) fn with(&self, arguments: Vec<ScalarValue>) -> Result<LogicalPlan> {
         if arguments.is_empty() {
             return Ok(self.plan.clone());

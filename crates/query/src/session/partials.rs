@@ -1,7 +1,7 @@
-//! What a refresh of a materialized view keeps for the next: each fragment's part of its aggregates.
+//! Per-fragment partial aggregates, cached between refreshes of a materialized view.
 //!
-//! Invariant: a part stands in only for a fragment that the statement sees in the same version. Only embedded sites count, as others than
-//! Atoll may write at a database.
+//! Invariant: a cached partial is used only if the statement sees the same version of its fragment. Only embedded sites
+//! qualify, because an external database can be written without going through Atoll.
 
 use super::context::StatementContext;
 use crate::privileges::Identity;
@@ -15,10 +15,10 @@ use futures::TryStreamExt as _;
 use metrics::counter;
 use std::sync::Arc;
 
-/// What a part takes beside its rows, about.
+/// Approximate fixed overhead of an entry in bytes.
 const ALWAYS: usize = 2048;
 
-/// A partial aggregate, whose it is, and the position of a fragment.
+/// The partial aggregate's plan, the identity that ran it, and the fragment's position.
 type Key = (Arc<(LogicalPlan, Identity)>, usize);
 
 struct Part {
@@ -29,21 +29,22 @@ struct Part {
     bytes: usize,
 }
 
-/// The parts that are kept, within a bound.
+/// A size-bounded cache of partial aggregates.
 pub(super) struct Partials {
     parts: moka::sync::Cache<Key, Arc<Part>>,
     capacity: usize,
 }
 
 impl Partials {
-    /// Of at most so many bytes.
+    /// Creates a cache that holds at most `capacity` bytes.
     pub(super) fn new(capacity: u64) -> Self {
         let weigh = |_: &Key, part: &Arc<Part>| u32::try_from(part.bytes).unwrap_or(u32::MAX);
         let parts = moka::sync::Cache::builder().max_capacity(capacity).weigher(weigh).build();
         Partials { parts, capacity: usize::try_from(capacity).unwrap_or(usize::MAX) }
     }
 
-    /// An optimized plan, which depends on nothing but its tables, with the parts in the place of what they were made of.
+    /// Replaces the aggregates in an optimized plan with their per-fragment partial results. The plan must depend only
+    /// on its tables.
     pub(super) async fn put_into(&self, cx: &StatementContext, mut plan: LogicalPlan) -> Result<LogicalPlan> {
         if cx.txn.options().isolation != Isolation::ReadCommitted || cx.txn.has_writes() {
             return Ok(plan);
@@ -61,7 +62,8 @@ impl Partials {
         Ok(plan)
     }
 
-    /// The parts of all fragments; `None`: they are too large.
+    /// Returns the partial results of all fragments, computing those that are not cached. Returns `None` if they are
+    /// too large.
     async fn of(&self, cx: &StatementContext, aggregate: &ByFragment) -> Result<Option<Vec<RecordBatch>>> {
         let (what, table) = (Arc::new((aggregate.partial.clone(), cx.access.who.clone())), &aggregate.table.table);
         let (mut all, mut total) = (vec![], 0);

@@ -1,7 +1,7 @@
-//! Bound statements that sessions share: the text that one client has prepared need not be bound and optimized for the next.
+//! The shared plan cache, which lets sessions reuse statements that another session has bound and optimized.
 //!
-//! Invariants: an entry holds for one published catalog, one user with one role, and one list of declared parameter types, all of them part of its
-//! key; what a transaction's own, uncommitted definitions would change is never shared; a new catalog empties the cache.
+//! Invariants: an entry's key includes the published catalog, the user and role, and the declared parameter types.
+//! Statements that see uncommitted DDL are never shared. A new catalog empties the cache.
 
 use super::bound::{Bound, Kind};
 use crate::privileges::Identity;
@@ -10,10 +10,10 @@ use atoll_ports::session::{Parsed, Prepared};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Longest statement that is shared, in bytes: bounds the memory of an entry.
+/// Maximum length of a cached statement in bytes. This bounds the memory of an entry.
 const MAX_TEXT: usize = 16 << 10;
 
-/// What an entry holds for.
+/// The key of a plan cache entry.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Key {
     catalog: usize,
@@ -22,13 +22,13 @@ pub(crate) struct Key {
     declared: Vec<Option<SqlType>>,
 }
 
-/// Bound statements by text.
+/// The cache of bound statements.
 pub(crate) struct Plans {
-    /// The catalog is kept with the entry: while it lives, no other can have its address.
+    /// Each entry keeps its catalog alive, so that no other catalog can have the same address.
     entries: moka::sync::Cache<Key, (Arc<Catalog>, Arc<Prepared>)>,
-    /// Syntax trees of single statements with parameters, which come again and again.
+    /// Syntax trees of single parameterized statements, which are likely to recur.
     trees: moka::sync::Cache<String, Parsed>,
-    /// Address of the catalog that the entries are of.
+    /// The address of the catalog that the entries belong to.
     catalog: AtomicUsize,
 }
 
@@ -37,7 +37,7 @@ fn recurs(sql: &str) -> bool {
 }
 
 impl Plans {
-    /// A cache of at most so many statements.
+    /// Creates a cache that holds at most `capacity` statements.
     pub(crate) fn new(capacity: usize) -> Self {
         Plans {
             trees: moka::sync::Cache::new(capacity as u64),
@@ -46,19 +46,19 @@ impl Plans {
         }
     }
 
-    /// The statement of a text that was kept.
+    /// Returns the cached syntax tree for a statement text.
     pub(crate) fn parsed(&self, sql: &str) -> Option<Parsed> {
         recurs(sql).then(|| self.trees.get(sql))?
     }
 
-    /// Keeps the one statement of a text, if that will probably come again.
+    /// Caches the syntax tree of a single statement if it is likely to recur.
     pub(crate) fn keep_parsed(&self, sql: &str, statement: &Parsed) {
         if recurs(sql) {
             self.trees.insert(sql.to_owned(), statement.clone());
         }
     }
 
-    /// The key of a statement; `None`: it is not shared.
+    /// Returns the cache key for a statement, or `None` if it cannot be shared.
     pub(crate) fn key(
         &self,
         catalog: &Arc<Catalog>,
@@ -77,12 +77,12 @@ impl Plans {
         Some(Key { catalog: address, who: who.clone(), sql: sql.clone(), declared: declared.to_vec() })
     }
 
-    /// What was bound.
+    /// Returns the cached bound statement.
     pub(crate) fn get(&self, key: &Key) -> Option<Arc<Prepared>> {
         self.entries.get(key).map(|(_, prepared)| prepared)
     }
 
-    /// Keeps what was bound, if it is of a kind that a planner has worked for.
+    /// Caches a bound statement if it is of a kind that requires planning.
     pub(crate) fn keep(&self, key: Key, catalog: &Arc<Catalog>, prepared: &Arc<Prepared>) {
         let planned = prepared
             .plan

@@ -1,6 +1,7 @@
-//! Preparing: a statement is bound once for all who may share its plan, and again when the catalog or the session's role is another.
+//! Statement preparation. A statement is bound once for all sessions that can share its plan, and rebound if the
+//! catalog or the session's role changes.
 //!
-//! Invariant: whoever was told of a result's columns gets these, or an error.
+//! Invariant: a client that has received a result description gets those columns or an error.
 
 use super::bound::{self, Bound, Kind};
 use super::constants::{self, Instance};
@@ -15,7 +16,7 @@ use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
 
 impl SqlSession {
-    /// Prepares a client's statement, as an instance of a shared plan if it can be one.
+    /// Prepares a client's statement, as an instance of a shared plan if possible.
     pub(super) async fn instance_or_bound(
         &mut self,
         sql: Arc<str>,
@@ -63,7 +64,7 @@ impl SqlSession {
         Ok(prepared)
     }
 
-    /// Columns that only the session knows: those of EXECUTE and FETCH.
+    /// Returns the result columns of EXECUTE and FETCH, which depend on session state.
     fn known_columns(&self, statement: &Statement) -> Option<Vec<ResultColumn>> {
         let Statement::Sql(ast) = statement else { return None };
         match ast.as_ref() {
@@ -76,17 +77,17 @@ impl SqlSession {
         }
     }
 
-    /// A query as an instance of one that is kept for others, too.
+    /// Prepares a query as an instance of a shared plan in which its constants are parameters.
     pub(super) async fn instance(&mut self, sql: &Arc<str>, statement: &Statement) -> Option<Arc<Prepared>> {
         let (general, constants) = constants::generalized(statement)?;
         let text: Arc<str> = general.to_string().into();
         self.plan_key(&self.catalog(), &text, &[])?;
-        // What is wrong with it is told of the query as it was written.
+        // Ignore errors here, so that they are reported for the query as it was written.
         let of = self.bind(text, Arc::new(Statement::Sql(Box::new(general))), &[]).await.ok()?;
         Instance::prepared(sql, of, &constants)
     }
 
-    /// Binds a statement once more: the catalog is another one, or the session's role.
+    /// Rebinds a statement after the catalog or the session's role has changed.
     pub(super) async fn bind_again(
         &mut self,
         txn: &Arc<dyn Transaction>,
@@ -95,12 +96,16 @@ impl SqlSession {
     ) -> Result<Arc<Bound>> {
         let again = self.bind(prepared.sql.clone(), bound.statement.clone(), &declared(bound)).await?;
         same_columns(prepared, again.columns.iter().map(|c| &c.ty))?;
-        let bound = again.plan.clone().downcast::<Bound>().map_err(|_| Error::internal("a foreign plan"))?;
+        let bound = again
+            .plan
+            .clone()
+            .downcast::<Bound>()
+            .map_err(|_| Error::internal("statement was prepared by a different engine"))?;
         self.authorize(&bound, txn.catalog())?;
         Ok(bound)
     }
 
-    /// Under what a statement's plan is kept, where it may be.
+    /// Returns a statement's plan cache key, or `None` if it cannot be cached.
     pub(super) fn plan_key(
         &self,
         catalog: &Arc<Catalog>,
@@ -111,8 +116,10 @@ impl SqlSession {
     }
 }
 
+/// Checks that the result types match those described to the client.
+///
 /// # Errors
-/// 0A000: the result has other columns than the client was told, as PostgreSQL refuses it.
+/// SQLSTATE 0A000 if they differ, as in PostgreSQL.
 pub(super) fn same_columns<'t>(prepared: &Prepared, types: impl ExactSizeIterator<Item = &'t SqlType>) -> Result<()> {
     let same = prepared.columns.len() == types.len()
         && prepared.columns.iter().zip(types).all(|(a, ty)| a.ty.pg_oid() == ty.pg_oid());
@@ -120,7 +127,7 @@ pub(super) fn same_columns<'t>(prepared: &Prepared, types: impl ExactSizeIterato
         return Ok(());
     }
     Err(Error::new(ErrorKind::NotSupported, "cached plan must not change result type")
-        .hint("The tables have changed since the statement was prepared: prepare it again."))
+        .hint("The tables have changed since the statement was prepared. Prepare it again."))
 }
 
 fn declared(bound: &Bound) -> Vec<Option<SqlType>> {

@@ -1,6 +1,7 @@
-//! A query's run: by its small plan if that comes to an end, or else the general way.
+//! Query execution: tries the small plan first, and falls back to the general path.
 //!
-//! Invariant: an error of the first batch is the statement's, so that it can be run again before the client has seen anything.
+//! Invariant: an error in the first batch is returned as the statement's error, so the statement can be retried before
+//! the client has seen anything.
 
 use super::bound::Bound;
 use super::context::{self, StatementContext};
@@ -21,7 +22,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 impl SqlSession {
-    /// As [`guarded`].
+    /// Applies [`guarded`] with this session's canceller and settings.
     pub(super) fn guard(&self, stream: BatchStream) -> BatchStream {
         guarded(&self.canceller, &self.settings, stream)
     }
@@ -50,19 +51,22 @@ impl SqlSession {
         }
         let (cx, bound, prepared) = (self.context(txn, bound, params)?, bound.clone(), prepared.clone());
         let general = Box::pin(async move { begun(&cx, &bound.plan(&cx).await?, &prepared).await });
-        // What was taken for brief has begun on a thread that other connections wait for.
+        // A query expected to be brief started on a thread shared with other connections, so move it to the worker
+        // runtime.
         let Some(workers) = self.engine.workers.get().filter(|_| was_brief) else { return general.await };
         let task = {
             let _there = workers.enter();
             SpawnedTask::spawn(general)
         };
-        task.join_unwind().await.unwrap_or_else(|_| Err(Error::new(ErrorKind::AdminShutdown, "the server is stopping")))
+        task.join_unwind()
+            .await
+            .unwrap_or_else(|_| Err(Error::new(ErrorKind::AdminShutdown, "server is shutting down")))
     }
 }
 
-/// Runs a query of which parts have to run before it is planned: they lock rows, or must run once.
+/// Runs a query with parts that must be materialized before planning, because they lock rows or must run exactly once.
 async fn settled(cx: StatementContext, bound: &Bound, prepared: &Prepared) -> Result<Execution> {
-    let Statement::Sql(ast) = bound.statement.as_ref() else { return Err(Error::internal("not a query")) };
+    let Statement::Sql(ast) = bound.statement.as_ref() else { return Err(Error::internal("statement is not a query")) };
     let mut ast = ast.as_ref().clone();
     dml::params::substitute(&mut ast, &cx.param_types, &cx.params)?;
     locking::settle_subqueries(&cx, &mut ast).await?;
@@ -77,7 +81,7 @@ async fn settled(cx: StatementContext, bound: &Bound, prepared: &Prepared) -> Re
     begun(&cx, &cx.engine.optimize(&cx.state, &plan)?, prepared).await
 }
 
-/// Runs a plan up to its first batch.
+/// Starts a plan and waits for its first batch.
 async fn begun(cx: &StatementContext, plan: &LogicalPlan, prepared: &Prepared) -> Result<Execution> {
     let (schema, stream) = cx.execute(plan).await?;
     let mut stream = guarded(&cx.canceller, &cx.access.settings, stream).peekable();
@@ -102,7 +106,7 @@ fn answer(prepared: &Prepared, schema: SchemaRef, stream: BatchStream) -> Result
     Ok(Execution::Batches { columns, schema, stream, tag: "SELECT" })
 }
 
-/// Ends a stream when the user cancels or `statement_timeout` passes.
+/// Wraps a stream so that it fails on a cancel request or when `statement_timeout` expires.
 fn guarded(canceller: &Arc<Canceller>, settings: &Settings, stream: BatchStream) -> BatchStream {
     let canceller = canceller.clone();
     let timeout = settings.statement_timeout();

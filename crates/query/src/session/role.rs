@@ -1,6 +1,6 @@
-//! Who a session is to the privileges of the catalog.
+//! The session's role and its privilege checks.
 //!
-//! Invariant: the role of a session is one that its user is a member of when it is set.
+//! Invariant: when a session's role is set, the session user is a member of it.
 
 use super::SqlSession;
 use super::bound::Bound;
@@ -9,8 +9,8 @@ use atoll_model::{Catalog, Error, ErrorKind, Result};
 use std::sync::Arc;
 
 impl SqlSession {
-    /// Whether the session's role may run a statement in a transaction that sees this catalog: asked before each, whatever way it then
-    /// takes, and after the transaction has begun the statement, which may bring it another catalog.
+    /// Checks that the session's role may run a statement against `catalog`. Every execution path must call this after
+    /// the transaction has begun the statement, because that may switch it to a newer catalog.
     pub(super) fn authorize(&mut self, bound: &Bound, catalog: Arc<Catalog>) -> Result<()> {
         let footing = self.footing(catalog);
         let role = &self.settings.identity().current_user;
@@ -20,12 +20,12 @@ impl SqlSession {
         bound.checked.check(&bound.statement, &footing, role)
     }
 
-    /// What the statements of a transaction that sees this catalog are judged by.
+    /// Returns the authorization context for a transaction that sees `catalog`.
     pub(super) fn footing(&self, catalog: Arc<Catalog>) -> Footing {
         Footing::of(catalog, self.engine.cluster.catalog())
     }
 
-    /// SET ROLE: whoever has connected may become a role that they are a member of.
+    /// Executes SET ROLE. The session user must be a member of the role.
     pub(super) fn set_role(&mut self, role: Option<&str>, local: bool) -> Result<()> {
         let footing = self.footing(self.catalog());
         let catalog = footing.in_force();

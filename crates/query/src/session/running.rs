@@ -1,6 +1,6 @@
-//! Runs a prepared statement by its kind, and again where a change of the catalog, a lost site or a new term came between.
+//! Dispatches a prepared statement by its kind, and retries it after a catalog change, a lost site or a new term.
 //!
-//! Invariant: a statement is run again only if nothing of it lasts, and its client has seen nothing.
+//! Invariant: a statement is retried only if it has had no lasting effect and the client has seen nothing.
 
 use super::SqlSession;
 use super::bound::{Bound, Kind};
@@ -17,13 +17,13 @@ use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often a statement begins anew because of DDL, or of a site that is lost.
+/// Maximum number of retries after concurrent DDL or a lost site.
 const MAX_ATTEMPTS: u32 = 10;
 
-/// Before a statement is run once more because of a site that is lost and found: as often as it was run.
+/// The delay before a retry. After a lost site, it is multiplied by the number of attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// For how long a statement waits for the next term at most.
+/// Maximum time that a statement waits for the next term.
 const TERM: Duration = Duration::from_secs(5);
 
 impl SqlSession {
@@ -32,10 +32,14 @@ impl SqlSession {
             Some(instance) => (&instance.of, instance.constants.clone()),
             None => (prepared, params),
         };
-        let bound =
-            prepared.plan.clone().downcast::<Bound>().map_err(|_| Error::internal("a plan of another engine"))?;
+        let bound = prepared
+            .plan
+            .clone()
+            .downcast::<Bound>()
+            .map_err(|_| Error::internal("statement was prepared by a different engine"))?;
         self.take_over_settings();
-        // What is not on the way of a keyed statement is boxed here and in `run_bound`: this future is made for every statement, and as large as the largest that it holds.
+        // Everything off the keyed fast path is boxed, here and in `run_bound`. This future is created for every
+        // statement, and is as large as the largest future that it contains.
         if matches!(bound.kind, Kind::Control) {
             return Box::pin(self.control(&bound, &prepared.sql, &params)).await;
         }
@@ -45,7 +49,7 @@ impl SqlSession {
         if self.advisory.has_any() {
             Box::pin(self.advisory.confirm()).await?;
         }
-        // Nothing has come before it that has to last as long.
+        // True if the statement is the first in its transaction, so a rollback loses no earlier work.
         let alone = self.current.txn().is_none();
         let reads_once = alone && matches!(bound.kind, Kind::Query) && !bound.locks;
         let mut txn = self.transaction_of(reads_once)?;
@@ -59,7 +63,7 @@ impl SqlSession {
                 Ok(()) => self.run_bound(&txn, &bound, prepared, &params).await,
                 Err(error) => Err(error),
             };
-            // DDL came between the statement's beginning and its lock on the table, which it now has.
+            // DDL committed between the start of the statement and its table lock, which it now holds.
             match done {
                 Err(e)
                     if e.is_before_any_effect()
@@ -69,7 +73,7 @@ impl SqlSession {
                     attempt += 1;
                     begun = txn.begin_statement().await;
                 }
-                // A copy's site is down. Nothing is done yet, and without that copy it can be.
+                // A replica's site is down. Nothing has been done yet, so retry without that replica.
                 Err(_) if alone && attempt < MAX_ATTEMPTS && txn.lost_copy().is_some() => {
                     attempt += 1;
                     let site = txn.lost_copy();
@@ -78,13 +82,13 @@ impl SqlSession {
                         self.engine.cluster.maintenance().set_aside(site).await?;
                     }
                     if attempt > 1 {
-                        // Whoever has looked has found the site, as a node is still found that is about to stop.
+                        // The health check still reached the site, as happens with a node that is about to stop.
                         tokio::time::sleep(attempt * PAUSE).await;
                     }
                     txn = self.transaction_of(reads_once)?;
                     begun = txn.begin_statement().await;
                 }
-                // The node takes part in no term, and nothing of the statement lasts: it belongs to the next one.
+                // The node is between terms and the statement had no effect, so retry it in the next term.
                 Err(e) if alone && is_between_terms(&e) && since.get_or_insert_with(Instant::now).elapsed() < TERM => {
                     self.current.rollback();
                     tokio::time::sleep(PAUSE).await;
@@ -152,11 +156,11 @@ impl SqlSession {
             Kind::Explain => Box::pin(self.explain(txn, bound, params.to_vec())).await,
             Kind::Copy => Box::pin(self.copy(txn, bound, params.to_vec())).await,
             Kind::Ddl => Box::pin(self.define(txn, bound, params.to_vec())).await,
-            Kind::Control => Err(Error::internal("a control statement was not run")),
+            Kind::Control => Err(Error::internal("control statement reached the query executor")),
         }
     }
 
-    /// Runs a keyed statement whose catalog has moved on: binds it again.
+    /// Rebinds and runs a keyed statement whose catalog has changed.
     async fn run_anew(
         &mut self,
         txn: &Arc<dyn Transaction>,
@@ -168,8 +172,11 @@ impl SqlSession {
         match &bound.kind {
             Kind::Keyed(plan) => {
                 keyed::run(plan, txn, &bound.param_types, params, &bound.who.zone).await?.ok_or_else(|| {
-                    Error::new(ErrorKind::SerializationFailure, "the table's definition keeps changing")
-                        .before_any_effect()
+                    Error::new(
+                        ErrorKind::SerializationFailure,
+                        "could not complete statement due to repeated concurrent changes of the table definition",
+                    )
+                    .before_any_effect()
                 })
             }
             Kind::Query => self.query(txn, &bound, prepared, params.to_vec()).await,
@@ -178,12 +185,13 @@ impl SqlSession {
     }
 }
 
-/// Whether a statement has failed because its node does not take part in the term any more, and has changed nothing.
+/// Returns true if a statement failed without effect because its node is no longer part of the term.
 fn is_between_terms(error: &Error) -> bool {
     error.kind() == ErrorKind::CoordinatorChanged && error.outcome() == Outcome::Determinate
 }
 
-/// Whether a statement that has done nothing yet may look at a newer catalog. A WITH may have changed rows in another part.
+/// Returns true if a statement that has had no effect may restart with a newer catalog. A query with DML in WITH may
+/// not, because another part of it may have changed rows.
 fn may_begin_anew(txn: &Arc<dyn Transaction>, bound: &Bound, reads_once: bool) -> bool {
     let one = match (&bound.kind, bound.statement.as_ref()) {
         (Kind::Keyed(_) | Kind::Copy, _) => true,

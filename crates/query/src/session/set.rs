@@ -1,4 +1,4 @@
-//! SET: of settings, and of the modes of a transaction block.
+//! SET, for settings and for the modes of a transaction block.
 
 use super::SqlSession;
 use super::settings;
@@ -11,12 +11,13 @@ use datafusion::sql::sqlparser::ast::{
 use std::sync::Arc;
 
 impl SqlSession {
-    /// Whether the transaction outlasts the statement: behind BEGIN, or among the statements of one text.
+    /// Returns true if the transaction outlasts the statement: after BEGIN, or in a query string with several
+    /// statements.
     pub(super) fn is_in_block(&self) -> bool {
         self.is_implicit_block || self.current.is_explicit()
     }
 
-    /// Runs SET.
+    /// Executes SET.
     pub(super) fn set(&mut self, set: &Set) -> Result<()> {
         match set {
             Set::SingleAssignment { variable, values, scope, .. } => {
@@ -28,7 +29,10 @@ impl SqlSession {
                 if name.eq_ignore_ascii_case("transaction_isolation") && self.is_in_block() {
                     let level = value.as_deref().and_then(|v| settings::isolation(&v.to_lowercase()));
                     let Some(level) = level else {
-                        return Err(Error::new(ErrorKind::InvalidParameterValue, "unknown isolation level"));
+                        return Err(Error::new(
+                            ErrorKind::InvalidParameterValue,
+                            "invalid value for parameter \"transaction_isolation\"",
+                        ));
                     };
                     return self.change_block(|o| o.isolation = level);
                 }
@@ -146,13 +150,14 @@ impl SqlSession {
     }
 }
 
-/// The hours of an interval, as a setting has them.
+/// Converts an interval to the hour offset that the `TimeZone` setting expects.
 fn hours(interval: &Expr) -> Result<String> {
     let text = setting_value(interval);
     let ahead = atoll_model::text::parse_interval(&text)?;
     if ahead.months != 0 || ahead.days != 0 {
         let message = format!("invalid value for parameter \"TimeZone\": \"{text}\"");
-        return Err(Error::new(ErrorKind::InvalidParameterValue, message).hint("A time zone has no months or days."));
+        return Err(Error::new(ErrorKind::InvalidParameterValue, message)
+            .hint("A time zone interval cannot contain months or days."));
     }
     Ok((ahead.micros as f64 / 3.6e9).to_string())
 }
@@ -172,8 +177,8 @@ pub(super) fn apply_modes(options: &mut BranchOptions, modes: &[TransactionMode]
                     TransactionIsolationLevel::RepeatableRead => Isolation::RepeatableRead,
                     TransactionIsolationLevel::Serializable => Isolation::Serializable,
                     TransactionIsolationLevel::Snapshot => {
-                        return Err(Error::new(ErrorKind::Syntax, "isolation level SNAPSHOT")
-                            .hint("PostgreSQL's name for it is REPEATABLE READ."));
+                        return Err(Error::new(ErrorKind::Syntax, "isolation level SNAPSHOT is not supported")
+                            .hint("Use REPEATABLE READ, which is PostgreSQL's name for it."));
                     }
                 }
             }

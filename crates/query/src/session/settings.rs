@@ -1,7 +1,8 @@
-//! A session's settings: what SET takes and SHOW gives.
+//! Session settings: the values that SET accepts and SHOW returns.
 //!
-//! Invariant: a setting that would change answers is honoured or refused; those that tools send by habit and that change nothing
-//! here (`extra_float_digits`, `client_min_messages` …) are kept and shown. Names with a dot are the user's own, as in PostgreSQL.
+//! Invariant: a setting that affects results is either honored or rejected. Settings that tools send routinely and that
+//! have no effect here (`extra_float_digits`, `client_min_messages`, …) are stored and shown. As in PostgreSQL, names
+//! with a dot are user-defined settings.
 
 use super::forwarding::Forwarding;
 use super::leaderless::{ClockChange, LAST_WRITE, SESSION_CLOCK};
@@ -12,10 +13,10 @@ use atoll_ports::site::{BranchOptions, Isolation, ReadConsistency};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// PostgreSQL's version that clients are told: the dialect that Atoll follows.
+/// The server version reported to clients. It names the PostgreSQL release whose dialect Atoll follows.
 pub(crate) const SERVER_VERSION: &str = "15.0 (Atoll 0.1.0)";
 
-/// Settings that clients are told of when they change.
+/// Settings that are reported to the client when they change.
 const REPORTED: [&str; 13] = [
     "server_version",
     "server_encoding",
@@ -27,13 +28,13 @@ const REPORTED: [&str; 13] = [
     "session_authorization",
     "DateStyle",
     "IntervalStyle",
-    // Without it pgJDBC takes binary timestamps for floating-point numbers.
+    // Without this setting, pgJDBC reads binary timestamps as floating-point numbers.
     "integer_datetimes",
     "TimeZone",
     "standard_conforming_strings",
 ];
 
-/// (name, default): what may be set and changes nothing, or is looked at by this module.
+/// The names and defaults of all built-in settings, including those that have no effect.
 const KNOWN: [(&str, &str); 67] = [
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
@@ -104,7 +105,7 @@ const KNOWN: [(&str, &str); 67] = [
     ("xmloption", "content"),
 ];
 
-/// What tells something about the server or the session, and is neither set nor reset.
+/// Read-only settings that describe the server or the session.
 const FIXED: [&str; 12] = [
     LAST_WRITE,
     "in_hot_standby",
@@ -120,10 +121,10 @@ const FIXED: [&str; 12] = [
     "server_version_num",
 ];
 
-/// What SET ROLE sets, and RESET ALL leaves.
+/// The settings that SET ROLE changes and RESET ALL leaves unchanged.
 const OF_ROLE: [&str; 2] = ["role", "is_superuser"];
 
-/// Settings with names of the user's own that a session may have.
+/// Maximum number of user-defined settings in a session.
 const MAX_CUSTOM: usize = 1024;
 
 /// The settings of one session.
@@ -131,23 +132,23 @@ const MAX_CUSTOM: usize = 1024;
 pub(crate) struct Settings {
     values: BTreeMap<&'static str, String>,
     defaults: BTreeMap<&'static str, String>,
-    /// `prefix.name`: kept for whoever asks for it.
+    /// User-defined settings of the form `prefix.name`. They are only stored and returned.
     custom: BTreeMap<String, String>,
     changed: Vec<&'static str>,
-    /// What SET LOCAL has covered: the values after the transaction.
+    /// The values that SET LOCAL has overridden, which are restored when the transaction ends.
     beneath: BTreeMap<String, Option<String>>,
     effective: Effective,
     pub(super) clock: ClockChange,
     identity: Identity,
 }
 
-/// How a name is known.
+/// A resolved setting name.
 enum Name {
     Known(&'static str),
     Custom(String),
 }
 
-/// The settings that every statement looks at, read once when they change.
+/// The parsed values of the settings that every statement reads. Recomputed when a setting changes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Effective {
     lock_timeout: Duration,
@@ -187,7 +188,7 @@ impl Effective {
 }
 
 impl Settings {
-    /// Every setting at its default.
+    /// Creates the settings with their default values.
     pub(crate) fn new(lock_timeout: Duration, synchronous_commit: bool) -> Self {
         let mut values: BTreeMap<&'static str, String> = KNOWN.iter().map(|(k, v)| (*k, (*v).to_owned())).collect();
         values.insert("lock_timeout", shown(lock_timeout));
@@ -208,7 +209,7 @@ impl Settings {
         if let Some((known, _)) = KNOWN.iter().find(|(k, _)| k.eq_ignore_ascii_case(name)) {
             return Ok(Name::Known(known));
         }
-        // What begins with `atoll.` is ours: a typing error in it should be seen.
+        // The `atoll.` prefix is reserved, so that a misspelled name is reported.
         match name.split_once('.') {
             Some((prefix, rest)) if !prefix.is_empty() && !rest.is_empty() && !prefix.eq_ignore_ascii_case("atoll") => {
                 Ok(Name::Custom(name.to_lowercase()))
@@ -217,7 +218,7 @@ impl Settings {
         }
     }
 
-    /// The value of a setting.
+    /// Returns the value of a setting.
     ///
     /// # Errors
     /// `UndefinedObject`.
@@ -228,7 +229,7 @@ impl Settings {
         }
     }
 
-    /// The name of a setting as SHOW writes it.
+    /// Returns the name of a setting as SHOW displays it.
     pub(crate) fn shown_name(name: &str) -> String {
         match Self::canonical(name) {
             Ok(Name::Known(known)) => known.to_owned(),
@@ -237,15 +238,15 @@ impl Settings {
         }
     }
 
-    /// All settings by name.
+    /// Returns all built-in settings, sorted by name.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, &str)> {
         self.values.iter().map(|(k, v)| (*k, v.as_str()))
     }
 
-    /// Sets a setting; `None` sets it back to its default.
+    /// Sets a setting, or resets it to its default if `value` is `None`.
     ///
     /// # Errors
-    /// `UndefinedObject`; `InvalidParameterValue` for a value that Atoll cannot honour.
+    /// `UndefinedObject`, or `InvalidParameterValue` for a value that Atoll does not support.
     pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         match Self::canonical(name)? {
             Name::Known(SESSION_CLOCK) => self.clock.set(value)?,
@@ -269,7 +270,7 @@ impl Settings {
     /// Sets a setting until the transaction ends.
     ///
     /// # Errors
-    /// As [`Settings::set`].
+    /// The same errors as [`Settings::set`].
     pub(crate) fn set_local(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         let (name, before) = match Self::canonical(name)? {
             Name::Known(name) => (name.to_owned(), Some(self.values[name].clone())),
@@ -284,13 +285,13 @@ impl Settings {
         Ok(())
     }
 
-    /// The transaction has ended: what SET LOCAL covered is in force again.
+    /// Restores the values that SET LOCAL overrode. Call it when the transaction ends.
     pub(crate) fn end_local(&mut self) {
         for (name, value) in std::mem::take(&mut self.beneath) {
             match (Self::canonical(&name), value) {
                 (Ok(Name::Known(name)), Some(value)) => self.put(name, value),
                 (Ok(Name::Custom(name)), value) => {
-                    // It takes no more room than before.
+                    // Restoring an earlier value cannot exceed the limit.
                     let _ = self.put_custom(name, value);
                 }
                 _ => {}
@@ -298,12 +299,12 @@ impl Settings {
         }
     }
 
-    /// Whether SET LOCAL has changed anything.
+    /// Returns true if SET LOCAL has changed any setting.
     pub(crate) fn has_local(&self) -> bool {
         !self.beneath.is_empty()
     }
 
-    /// Goes back to the settings of an earlier time.
+    /// Restores the settings from an earlier copy.
     pub(crate) fn restore(&mut self, before: &Settings) {
         for (name, value) in &before.values {
             self.put(name, value.clone());
@@ -322,7 +323,7 @@ impl Settings {
             }
             self.values.insert(name, value);
             if matches!(name, "TimeZone" | "DateStyle") {
-                // What is put here has been read once.
+                // Stored values have already been validated.
                 let zone = Zone::setting(&self.values["TimeZone"]).unwrap_or_default();
                 self.identity.zone = zone.with_dates(self.dates());
             }
@@ -341,7 +342,10 @@ impl Settings {
                 self.custom.remove(&name);
             }
             Some(_) if self.custom.len() >= MAX_CUSTOM && !self.custom.contains_key(&name) => {
-                return Err(Error::new(ErrorKind::ProgramLimit, format!("more than {MAX_CUSTOM} settings")));
+                return Err(Error::new(
+                    ErrorKind::ProgramLimit,
+                    format!("session cannot have more than {MAX_CUSTOM} custom settings"),
+                ));
             }
             Some(value) => {
                 self.custom.insert(name, value);
@@ -350,7 +354,7 @@ impl Settings {
         Ok(())
     }
 
-    /// RESET ALL, which leaves the role, as in PostgreSQL.
+    /// Executes RESET ALL. As in PostgreSQL, the role is not reset.
     pub(crate) fn reset(&mut self) {
         for (name, value) in self.defaults.clone() {
             if !OF_ROLE.contains(&name) {
@@ -377,12 +381,12 @@ impl Settings {
         let lower = value.to_ascii_lowercase();
         let only = |allowed: &[&str]| allowed.contains(&lower.as_str()).then(|| value.to_owned()).ok_or_else(invalid);
         match name {
-            // Only letters and digits of an encoding's name count, as in PostgreSQL.
+            // As in PostgreSQL, only the letters and digits of an encoding name are significant.
             "client_encoding" => match lower.replace(|c: char| !c.is_ascii_alphanumeric(), "").as_str() {
                 "utf8" | "unicode" => Ok("UTF8".into()),
-                // Nothing is converted, and what comes has to be UTF8 all the same.
+                // No conversion is performed, so the input must still be valid UTF-8.
                 "sqlascii" => Ok("SQL_ASCII".into()),
-                _ => Err(invalid().hint("Atoll speaks UTF8 with its clients.")),
+                _ => Err(invalid().hint("Only the UTF8 client encoding is supported.")),
             },
             "TimeZone" => Zone::setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
             "DateStyle" => self.dates().set(value).map(|style| style.to_string()).ok_or_else(invalid),
@@ -390,7 +394,9 @@ impl Settings {
             "bytea_output" => only(&["hex"]),
             "standard_conforming_strings" => only(&["on", "true", "1", "yes"]).map(|_| "on".into()),
             "atoll.cache_ttl" if lower == "tables" => Ok(lower),
-            "atoll.request_id" if value.len() > 255 => Err(invalid().detail("A request id has at most 255 bytes.")),
+            "atoll.request_id" if value.len() > 255 => {
+                Err(invalid().detail("A request ID can be at most 255 bytes long."))
+            }
             "atoll.report_writes" => Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into()),
             "atoll.forwarding" => only(&["on", "notice", "off"]).map(|_| lower.clone()),
             "atoll.small_plans" => only(&["on", "off"]).map(|_| lower.clone()),
@@ -409,29 +415,31 @@ impl Settings {
                 "false" | "no" | "0" => Ok("off".into()),
                 _ => Err(invalid()),
             },
-            // It can be set back: nothing but the user who has connected is ever in it.
+            // RESET is allowed, because the value is always the session user.
             "session_authorization" => Err(fixed(name)),
             _ if FIXED.contains(&name) => Err(fixed(name)),
-            // Who may have it, the catalog knows: [`Settings::set_role`].
+            // Changing the role needs a membership check against the catalog. See [`Settings::set_role`].
             "role" => {
-                Err(Error::unsupported("the setting \"role\" in this way is not supported").hint("SET ROLE sets it."))
+                Err(Error::unsupported("parameter \"role\" cannot be set in this context")
+                    .hint("Use SET ROLE instead."))
             }
-            // Whatever is on or off by default is so afterwards.
+            // A setting whose default is `on` or `off` is a Boolean.
             _ if KNOWN.iter().any(|(k, v)| *k == name && matches!(*v, "on" | "off")) => match lower.as_str() {
                 "on" | "true" | "yes" | "1" | "t" | "y" => Ok("on".into()),
                 "off" | "false" | "no" | "0" | "f" | "n" => Ok("off".into()),
-                _ => Err(invalid().hint("It is a Boolean value.")),
+                _ => Err(invalid().hint("The parameter requires a Boolean value.")),
             },
             _ => Ok(value.to_owned()),
         }
     }
 
-    /// Who the session is.
+    /// Returns the session's identity.
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// SET ROLE, `None`: to who has connected. Whoever calls it has checked that the user may.
+    /// Sets the current role, or resets it to the session user if `role` is `None`. The caller must have checked
+    /// membership.
     pub(crate) fn set_role(&mut self, role: Option<&str>, superuser: bool, local: bool) {
         let superuser = if superuser { "on" } else { "off" };
         for (name, value) in OF_ROLE.into_iter().zip([role.unwrap_or("none"), superuser]) {
@@ -445,14 +453,14 @@ impl Settings {
         }
     }
 
-    /// Sets without a check: who has connected, and whether as a superuser.
+    /// Sets the session user and its superuser flag, without validation.
     pub(crate) fn connected(&mut self, user: &str, superuser: bool) {
         self.state("session_authorization", user);
         self.state("is_superuser", if superuser { "on" } else { "off" });
         self.identity = Identity::of(user);
     }
 
-    /// What was set while connecting is what RESET goes back to.
+    /// Makes the current values the defaults for RESET. Call it after applying the startup settings.
     pub(crate) fn opened(&mut self) {
         self.defaults.clone_from(&self.values);
         self.changed.clear();
@@ -463,69 +471,69 @@ impl Settings {
         self.defaults.insert(name, value.to_owned());
     }
 
-    /// What clients must be told after connecting.
+    /// Returns the settings to report to the client at startup.
     pub(crate) fn reported(&self) -> Vec<(String, String)> {
         REPORTED.iter().map(|k| ((*k).to_owned(), self.values[k].clone())).collect()
     }
 
-    /// Whether clients may have to be told something.
+    /// Returns true if there may be changes to report to the client.
     pub(crate) fn has_changed(&self) -> bool {
         !self.changed.is_empty()
     }
 
-    /// What clients must be told since the last call.
+    /// Returns the reportable settings that have changed since the last call.
     pub(crate) fn take_changed(&mut self) -> Vec<(String, String)> {
         let changed = std::mem::take(&mut self.changed);
         changed.into_iter().filter(|k| REPORTED.contains(k)).map(|k| (k.to_owned(), self.values[k].clone())).collect()
     }
 
-    /// `lock_timeout`.
+    /// Returns `lock_timeout`.
     pub(crate) fn lock_timeout(&self) -> Duration {
         self.effective.lock_timeout
     }
 
-    /// `statement_timeout`; zero: none.
+    /// Returns `statement_timeout`. Zero means no timeout.
     pub(crate) fn statement_timeout(&self) -> Duration {
         self.effective.statement_timeout
     }
 
-    /// Isolation of new transactions.
+    /// Returns the isolation level of new transactions.
     pub(crate) fn isolation(&self) -> Isolation {
         self.effective.isolation
     }
 
-    /// Whether new transactions are read-only.
+    /// Returns true if new transactions are read-only.
     pub(crate) fn read_only(&self) -> bool {
         self.effective.read_only
     }
 
-    /// What reads over several sites promise in new transactions.
+    /// Returns the consistency of multi-site reads in new transactions.
     pub(crate) fn read_consistency(&self) -> ReadConsistency {
         self.effective.read_consistency
     }
 
-    /// What becomes of statements about rows of other nodes.
+    /// Returns how statements that use other nodes' rows are handled.
     pub(super) fn forwarding(&self) -> Forwarding {
         self.effective.forwarding
     }
 
-    /// For how long answers are kept; zero: none are given or kept; `None`: as the tables say.
+    /// Returns the session's result cache TTL. Zero disables the cache, and `None` defers to each table's setting.
     pub(crate) fn cache_ttl(&self) -> Option<Duration> {
         self.effective.cache_ttl
     }
 
-    /// Whether queries over few rows may run without the planner.
+    /// Returns true if queries that read few rows may use the fast path.
     pub(crate) fn small_plans(&self) -> bool {
         self.effective.small_plans
     }
 
-    /// Whether commits wait for the disk.
+    /// Returns true if commits wait until they are flushed to disk.
     pub(crate) fn synchronous_commit(&self) -> bool {
         self.effective.synchronous_commit
     }
 }
 
-/// Reads an isolation level's name.
+/// Parses the name of an isolation level.
 pub(crate) fn isolation(name: &str) -> Option<Isolation> {
     Some(match name {
         "read committed" | "read uncommitted" => Isolation::ReadCommitted,
@@ -535,7 +543,7 @@ pub(crate) fn isolation(name: &str) -> Option<Isolation> {
     })
 }
 
-/// A transaction's mode, as the setting of that name shows it.
+/// Returns the value of a setting that reflects a transaction's mode, or `None` for any other setting.
 pub(crate) fn mode(options: &BranchOptions, name: &str) -> Option<&'static str> {
     match name.to_ascii_lowercase().as_str() {
         "transaction_isolation" => Some(match options.isolation {
@@ -556,7 +564,7 @@ fn unrecognized(name: &str) -> Error {
     Error::new(ErrorKind::UndefinedObject, format!("unrecognized configuration parameter \"{name}\""))
 }
 
-/// A duration in the largest unit that gives a whole number, as SHOW writes it.
+/// Formats a duration as SHOW does, in the largest unit that gives a whole number.
 fn shown(duration: Duration) -> String {
     let ms = duration.as_millis();
     match ms {

@@ -1,9 +1,10 @@
-//! Queries of WITH that are read more than once and would not give the same rows each time, as they call `random()` or `nextval()`.
+//! Materializes WITH queries that are referenced more than once and call a volatile function, such as `random()` or
+//! `nextval()`.
 //!
-//! PostgreSQL runs a query of WITH once. The planner puts it in the place of each name, which is the same only where nobody can tell. Where
-//! somebody can, the query is run first, and its rows are put in its place.
+//! PostgreSQL evaluates a WITH query once. The planner inlines it at each reference, which is equivalent only if the
+//! query is deterministic. Otherwise the query is run first and replaced by its rows.
 //!
-//! Invariant: after [`settle`], no query of WITH that calls a volatile function is read more than once.
+//! Invariant: after [`settle`], no WITH query that calls a volatile function is read more than once.
 
 use super::bound::columns_of;
 use super::context::{self, StatementContext};
@@ -20,13 +21,13 @@ use futures::TryStreamExt;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// Rows of such a query, at most.
+/// Maximum number of rows in a materialized WITH query.
 const MAX_ROWS: usize = 100_000;
 
-/// Whether a statement has such queries.
+/// Returns true if a statement has WITH queries that must be materialized.
 ///
 /// # Errors
-/// `NotSupported` where one stands in a subquery.
+/// `NotSupported` if one of them is in a subquery.
 pub(crate) fn occurs(state: &SessionState, catalog: &Catalog, ast: &Ast) -> Result<bool> {
     struct Finder<'a> {
         state: &'a SessionState,
@@ -52,17 +53,17 @@ pub(crate) fn occurs(state: &SessionState, catalog: &Catalog, ast: &Ast) -> Resu
     };
     if finder.found > usize::from(first.is_some_and(|query| !to_settle(state, catalog, query).is_empty())) {
         return Err(Error::unsupported(
-            "a query of WITH in a subquery that calls a volatile function and is read more than once is not supported",
+            "volatile WITH query that is referenced more than once is not supported in a subquery",
         )
-        .hint("Put the WITH in front of the whole statement."));
+        .hint("Move the WITH clause to the top level of the statement."));
     }
     Ok(true)
 }
 
-/// Runs them, and puts their rows in their place.
+/// Runs the WITH queries that must be materialized, and replaces them with their rows.
 ///
 /// # Errors
-/// Those of the queries; `ProgramLimit` for more than [`MAX_ROWS`] rows or [`MAX_VALUE_BYTES`] bytes.
+/// Returns errors from the queries, and `ProgramLimit` for more than [`MAX_ROWS`] rows or [`MAX_VALUE_BYTES`] bytes.
 pub(crate) async fn settle(cx: &StatementContext, ast: &mut Ast) -> Result<()> {
     let (Ast::Query(query) | Ast::Insert(Insert { source: Some(query), .. })) = ast else { return Ok(()) };
     for at in to_settle(&cx.state, &cx.txn.catalog(), query) {
@@ -96,21 +97,21 @@ async fn collect(cx: &StatementContext, name: &str, query: Box<Query>) -> Result
                 format!("{MAX_VALUE_BYTES} bytes")
             };
             let message =
-                format!("WITH \"{name}\" calls a volatile function, is read more than once and has more than {limit}");
-            return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Put its rows into a table first."));
+                format!("volatile WITH query \"{name}\" is referenced more than once and returns more than {limit}");
+            return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Store its rows in a table first."));
         }
     }
     Ok((columns_of(&schema)?, collected))
 }
 
-/// Which queries of a WITH have to run first, in their order.
+/// Returns the positions of the WITH queries that must be materialized, in order.
 fn to_settle(state: &SessionState, catalog: &Catalog, query: &Query) -> Vec<usize> {
     let Some(with) = &query.with else { return vec![] };
     let mut volatile: BTreeSet<String> = BTreeSet::new();
     let mut found = vec![];
     for (at, cte) in with.cte_tables.iter().enumerate() {
         let name = fold(&cte.alias.name);
-        // What changes rows runs once anyway.
+        // A data-modifying WITH query already runs only once.
         if dml::changing(&cte.query).is_some() || !is_volatile(state, catalog, cte.query.as_ref(), &volatile, 0) {
             continue;
         }
@@ -125,7 +126,7 @@ fn to_settle(state: &SessionState, catalog: &Catalog, query: &Query) -> Vec<usiz
     found
 }
 
-/// How often a name is read. What stands in an expression may run for each row.
+/// Counts the references to a name. A reference inside an expression counts twice, because it may run for each row.
 fn readings(tree: &impl Visit, name: &str) -> usize {
     struct Counter<'a> {
         name: &'a str,
@@ -158,7 +159,7 @@ fn has_query(expr: &Expr) -> bool {
     matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. })
 }
 
-/// The one part of a name without a schema.
+/// Returns the identifier of an unqualified name.
 fn names(relation: &ObjectName) -> Option<&Ident> {
     match relation.0.as_slice() {
         [one] => one.as_ident(),
@@ -166,10 +167,10 @@ fn names(relation: &ObjectName) -> Option<&Ident> {
     }
 }
 
-/// Views within views that are looked through; the catalog allows no more.
+/// Maximum depth of nested views to follow. The catalog allows no more.
 const MAX_VIEWS: usize = 32;
 
-/// Whether a query calls a volatile function, itself or by what it reads.
+/// Returns true if a query calls a volatile function, directly or through a WITH query or view.
 fn is_volatile(
     state: &SessionState,
     catalog: &Catalog,

@@ -1,6 +1,8 @@
-//! SPLIT FRAGMENT, MERGE FRAGMENTS, SALT KEY and their like: what is begun goes on without the session, so none is part of a transaction.
+//! SPLIT FRAGMENT, MERGE FRAGMENTS, SALT KEY and related statements. Their work continues independently of the session,
+//! so they cannot be part of a transaction.
 //!
-//! Invariant: an order names the table that those which lie with it are derived from, and its fragments, whichever of them the statement has named.
+//! Invariant: a request always names the root table of a colocation group and its fragments, whichever table in the
+//! group the statement named.
 
 use super::SqlSession;
 use crate::pg::parse::Splitting;
@@ -11,7 +13,7 @@ use atoll_ports::splits::HotFragment;
 use datafusion::sql::sqlparser::ast::Expr;
 use std::sync::Arc;
 
-/// The columns of a statement's result.
+/// Returns the result columns of a statement.
 pub(super) fn columns(statement: &Splitting) -> Vec<ResultColumn> {
     let names = ["table_name", "fragment", "action", "detail"];
     let names = if matches!(statement, Splitting::SplitHot(_)) { &names[..] } else { &[] };
@@ -27,7 +29,7 @@ impl SqlSession {
             Splitting::Salt { buckets: Some(_), .. } => ("ALTER TABLE", Some("SALT KEY"), "salt a key"),
             Splitting::Salt { buckets: None, .. } => ("ALTER TABLE", Some("UNSALT KEY"), "unsalt a key"),
             Splitting::SplitHot(_) => ("SPLIT HOT FRAGMENTS", None, "split a fragment"),
-            Splitting::ResetStatistics => ("RESET FRAGMENT STATISTICS", None, "reset statistics of fragments"),
+            Splitting::ResetStatistics => ("RESET FRAGMENT STATISTICS", None, "reset fragment statistics"),
         };
         privileges::administrator(&catalog, &self.identity().current_user, what)?;
         self.outside_of_blocks(command.unwrap_or(tag))?;
@@ -42,7 +44,7 @@ impl SqlSession {
                 let (root, lower) = of_root(&catalog, table.as_deref(), first)?;
                 let (other, upper) = of_root(&catalog, table.as_deref(), second)?;
                 if root.id != other.id {
-                    let message = format!("fragments \"{first}\" and \"{second}\" are of different tables");
+                    let message = format!("fragments \"{first}\" and \"{second}\" belong to different tables");
                     return Err(Error::new(ErrorKind::InvalidParameterValue, message));
                 }
                 (root, Reshape::Merge(lower, upper))
@@ -71,7 +73,8 @@ impl SqlSession {
         Ok(Execution::Done { tag, rows: None })
     }
 
-    /// Values of a table's fragmentation key. One that has no column is NULL: the catalog says what is wrong with their number.
+    /// Evaluates values for a table's fragmentation key. Extra values become NULL, and the catalog reports the wrong
+    /// count.
     fn key_values(&self, catalog: &Arc<Catalog>, table: &Table, given: &[Expr]) -> Result<Vec<Value>> {
         let (state, positions) = (self.state(catalog, false)?, table.fragmentation_positions());
         let value = |(n, expr): (usize, &Expr)| match positions.get(n) {
@@ -82,22 +85,25 @@ impl SqlSession {
     }
 }
 
-/// The table that decides where a fragment's rows lie, and the name of its fragment that corresponds to that one.
+/// Returns the root table of a fragment's colocation group, and the name of the corresponding root fragment.
 fn of_root<'a>(catalog: &'a Catalog, table: Option<&str>, fragment: &str) -> Result<(&'a Arc<Table>, String)> {
     let (table, at) = catalog.fragment_named(table, fragment)?;
     let root = catalog.root_of(table);
     Ok((root, root.fragments[at].name.clone()))
 }
 
-/// The same table for one that is named, whose key has to be that one's.
+/// Returns the root table for the named table, which must have the same fragmentation key as the root.
 fn root_by_key<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a Arc<Table>> {
     let missing = || Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"));
     let table = catalog.table(name).ok_or_else(missing)?;
     if matches!(table.fragmentation, Fragmentation::Derived { direct: false, .. }) {
         return Err(Error::unsupported(format!(
-            "rows of table \"{name}\" lie with those of its parent, and have no key to salt"
+            "cannot salt a key of table \"{name}\" because its rows are placed with their parent rows"
         ))
-        .hint(format!("They follow when a key of table \"{}\" is salted.", catalog.root_of(table).name)));
+        .hint(format!(
+            "Salt a key of table \"{}\" instead, and the colocated rows will follow.",
+            catalog.root_of(table).name
+        )));
     }
     Ok(catalog.root_of(table))
 }

@@ -1,6 +1,7 @@
-//! How often statements and endpoints have run on this node, what that took, and which copies they have used.
+//! Statistics on the statements and endpoints that ran on this node: call counts, durations, and the replicas used.
 //!
-//! Invariant: a statement's constants are not kept; statements that differ in nothing else are one. At most [`MAX_STATEMENTS`] are kept, those that ran last.
+//! Invariant: a statement's constants are not stored, and statements that differ only in constants share an entry. Only
+//! the [`MAX_STATEMENTS`] most recently run statements are retained.
 
 use super::bound::{self, Bound, Kind};
 use super::constants::Instance;
@@ -23,30 +24,30 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// Statements of which something is known.
+/// Maximum number of statements tracked.
 const MAX_STATEMENTS: usize = 5000;
-/// Longest text that is looked through for constants, in bytes, and the most that is kept of any.
+/// Maximum length in bytes of a statement whose constants are normalized, and of any stored text.
 const MAX_TEXT: usize = 16 << 10;
 
-/// All that is counted.
+/// The collector of statement, endpoint and replica statistics.
 #[derive(Default)]
 pub(crate) struct Tallies {
     pub(super) is_off: bool,
-    /// By user and text.
+    /// Statement entries by user and normalized text.
     statements: Mutex<HashMap<(String, String), Arc<Known>>>,
     endpoints: Mutex<BTreeMap<RelationId, Tally>>,
-    /// How many statements have read, and written, each copy.
+    /// The number of statements that have read and written each replica.
     copies: Mutex<BTreeMap<(FragmentId, SiteId), [u64; 2]>>,
     pub(crate) history: History,
 }
 
-/// What is known of a statement.
+/// The statistics of one statement.
 pub(crate) struct Known {
     tally: Tally,
     searches: Vec<Search>,
 }
 
-/// The same at a moment.
+/// A snapshot of one statement's statistics.
 pub struct StatementTotals {
     pub user: String,
     pub text: String,
@@ -55,7 +56,7 @@ pub struct StatementTotals {
 }
 
 impl Tallies {
-    /// Which count, or stay empty.
+    /// Creates the statistics collector. If `enabled` is false, it records nothing.
     pub(super) fn new(counts: bool) -> Arc<Tallies> {
         Arc::new(Tallies { is_off: !counts, ..Tallies::default() })
     }
@@ -64,7 +65,7 @@ impl Tallies {
         let key = (user.into(), text);
         let mut all = self.statements.lock();
         if all.len() >= MAX_STATEMENTS && !all.contains_key(&key) {
-            // A tenth goes at a time.
+            // Evict the least recently run tenth of the entries.
             let mut last: Vec<i64> = all.values().map(|known| known.tally.last()).collect();
             last.sort_unstable();
             let oldest = last[last.len() / 10];
@@ -73,15 +74,15 @@ impl Tallies {
         all.entry(key).or_insert_with(|| Arc::new(Known { tally: Tally::default(), searches: searches() })).clone()
     }
 
-    /// Begins anew, but for the history.
+    /// Resets all statistics except the history.
     pub(super) fn clear(&self) {
-        // Not removed: a statement that is running would go on being counted where nobody sees it.
+        // Reset the entries instead of removing them, because running statements would keep updating the removed ones.
         self.statements.lock().values().for_each(|known| _ = known.tally.take());
         self.endpoints.lock().clear();
         self.copies.lock().clear();
     }
 
-    /// Forgets what a catalog does not have.
+    /// Removes the statistics of replicas and endpoints that are not in `catalog`.
     pub(crate) fn retain(&self, catalog: &Catalog) {
         let fragments = catalog.tables.values().flat_map(|table| &table.fragments);
         let copies: HashSet<_> =
@@ -90,7 +91,7 @@ impl Tallies {
         self.endpoints.lock().retain(|id, _| catalog.endpoints.contains_key(id));
     }
 
-    /// All statements. Of other users' statements, only those who `may` see the text.
+    /// Returns the statistics of all statements. The text is hidden for users that `is_visible` rejects.
     pub(super) fn statements(&self, may: impl Fn(&str) -> bool) -> Vec<StatementTotals> {
         let totals = |((user, text), known): (&(String, String), &Arc<Known>)| {
             let (text, searches) = if may(user) {
@@ -121,7 +122,7 @@ impl Tallies {
         }
     }
 
-    /// Counts what a statement has come to, which for a query is known with its last row.
+    /// Records a statement's outcome. A streaming query is recorded when its stream is dropped.
     pub(super) fn count(
         self: &Arc<Self>,
         prepared: &Prepared,
@@ -157,7 +158,7 @@ impl Tallies {
         done
     }
 
-    /// Counts a statement that could not be read or bound.
+    /// Records a statement that failed to parse or bind.
     pub(super) fn count_refusal(&self) {
         if !self.is_off {
             self.history.running.add(Call { failed: true, ..Call::default() }, 0);
@@ -172,7 +173,7 @@ impl Tallies {
         call.sites = uses.chunk_by(|a, b| a.site == b.site).count() as u64;
         let now = clock::now();
         known.tally.add(call, now);
-        // To look at views of the system is not what the history is about.
+        // Queries on system views alone are left out of the history.
         if call.failed || !uses.is_empty() {
             self.history.running.add(call, now);
             let mut copies = self.copies.lock();
@@ -182,10 +183,10 @@ impl Tallies {
     }
 }
 
-/// The copies that a session's last counted statement has used.
+/// The replicas used by a session's last counted statement.
 pub(super) type Used = Arc<Mutex<Vec<Use>>>;
 
-/// A query's rows on their way.
+/// A result stream that records its query's statistics when dropped.
 struct Counted {
     stream: BatchStream,
     tallies: Arc<Tallies>,
@@ -213,7 +214,7 @@ impl Stream for Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        // Scans may have begun after the first rows.
+        // Some scans may have started after the first rows were returned.
         let mut uses = self.txn.as_ref().and_then(Weak::upgrade).map(|txn| txn.take_uses()).unwrap_or_default();
         uses.append(&mut self.uses);
         self.tallies.add(&self.known, Call { took: self.began.elapsed(), ..self.call }, &mut uses);
@@ -221,11 +222,11 @@ impl Drop for Counted {
     }
 }
 
-/// A statement with parameters in the place of its constants.
+/// Returns a statement's text with its constants replaced by parameters.
 fn text(statement: &Statement, sql: &str) -> String {
     let Statement::Sql(ast) = statement else { return String::new() };
     if sql.len() > MAX_TEXT {
-        // Rows by the thousand, mostly. What stands before the first constant tells enough.
+        // Such statements are usually bulk inserts, so the text before the first constant is enough.
         let is_number = |pair: &[u8]| pair[1].is_ascii_digit() && !pair[0].is_ascii_alphanumeric() && pair[0] != b'_';
         let firsts = [
             sql.find(['\'', '$']),
@@ -260,7 +261,7 @@ mod tests {
     #[test]
     fn texts_have_no_constants() {
         let of = |sql: &str| {
-            let parsed = parse::parse(sql).expect("it is SQL").pop();
+            let parsed = parse::parse(sql).expect("the SQL should parse").pop();
             text(&parsed.expect("one statement").statement, sql)
         };
         assert_eq!(

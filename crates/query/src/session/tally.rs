@@ -1,6 +1,6 @@
-//! Counts of calls and their times, which any number of threads add to without a lock.
+//! Lock-free counters for calls and their durations.
 //!
-//! Invariant: a percentile is never below the true one, and at most a quarter above it.
+//! Invariant: a reported percentile is never below the true value, and at most 25% above it.
 
 use crate::clock;
 use atoll_model::Value;
@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
-/// Classes of times: four for each power of two of microseconds, up to 17 minutes.
+/// Number of histogram buckets: four for each power of two of microseconds, up to 17 minutes.
 const CLASSES: usize = 4 * 29;
 
-/// What one call has come to.
+/// The measurements of one call.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Call {
     pub(super) took: Duration,
@@ -21,21 +21,21 @@ pub(super) struct Call {
     pub(super) sites: u64,
 }
 
-/// What calls have come to.
+/// Accumulated statistics of calls.
 pub(crate) struct Tally {
     failed: AtomicU64,
     rows: AtomicU64,
     fragments: AtomicU64,
     sites: AtomicU64,
-    /// Microseconds of all calls, and of the longest.
+    /// The total duration of all calls in microseconds. `longest` is the maximum.
     total: AtomicU64,
     longest: AtomicU64,
     by_time: [AtomicU64; CLASSES],
-    /// When the last one ended, or this was made, in microseconds since 1970.
+    /// The end time of the last call, or the creation time, in microseconds since the Unix epoch.
     last: AtomicI64,
 }
 
-/// A tally at a moment.
+/// A snapshot of call statistics.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Totals {
     pub calls: u64,
@@ -50,12 +50,12 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// NULL without calls.
+    /// Returns the mean duration in milliseconds, or NULL if there were no calls.
     pub fn mean_ms(&self) -> Value {
         self.of_calls(self.total_ms / self.calls as f64)
     }
 
-    /// NULL without calls.
+    /// Returns the 95th percentile duration in milliseconds, or NULL if there were no calls.
     pub fn p95_ms(&self) -> Value {
         self.of_calls(self.p95_ms)
     }
@@ -70,7 +70,7 @@ fn class_of(micros: u64) -> usize {
     (4 * shift as usize + (micros >> shift) as usize).min(CLASSES - 1)
 }
 
-/// The longest time of a class.
+/// Returns the largest duration in a bucket.
 fn end_of(class: usize) -> u64 {
     let shift = (class / 4).saturating_sub(1);
     if class == CLASSES - 1 { u64::MAX } else { (((class - 4 * shift + 1) as u64) << shift) - 1 }
@@ -85,7 +85,7 @@ impl Default for Tally {
 }
 
 impl Tally {
-    /// Counts a call that has ended at this time.
+    /// Records a call that ended at `now`.
     pub(super) fn add(&self, call: Call, now: i64) {
         let took = u64::try_from(call.took.as_micros()).unwrap_or(u64::MAX);
         self.by_time[class_of(took)].fetch_add(1, Relaxed);
@@ -106,7 +106,7 @@ impl Tally {
         self.read(|counter| counter.load(Relaxed))
     }
 
-    /// The totals, and it begins anew.
+    /// Returns the totals and resets the counters.
     pub(super) fn take(&self) -> Totals {
         self.read(|counter| counter.swap(0, Relaxed))
     }

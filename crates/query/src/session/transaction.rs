@@ -1,4 +1,4 @@
-//! A session's transaction: implicit or explicit, failed or not, with its savepoints.
+//! A session's transaction state: implicit or explicit, failed or not, and its savepoints.
 
 use super::settings::Settings;
 use crate::clock;
@@ -7,17 +7,17 @@ use atoll_ports::cluster::Transaction;
 use atoll_ports::session::TransactionStatus;
 use std::sync::Arc;
 
-/// The transaction that is open, if any.
+/// The session's open transaction, if any.
 #[derive(Default)]
 pub(crate) struct Current(Option<Open>);
 
 struct Open {
     txn: Arc<dyn Transaction>,
-    /// Microseconds since 1970.
+    /// The start time in microseconds since the Unix epoch.
     began: i64,
     explicit: bool,
     failed: bool,
-    /// Its isolation can no longer be changed: a statement has seen its snapshot.
+    /// True once a statement has used the snapshot, after which the isolation level cannot change.
     used: bool,
     savepoints: Vec<Savepoint>,
 }
@@ -25,12 +25,12 @@ struct Open {
 struct Savepoint {
     name: String,
     mark: u64,
-    /// The settings then.
+    /// The settings when the savepoint was created.
     settings: Arc<Settings>,
 }
 
 impl Current {
-    /// The open transaction, or one that `begin` gives, which is then implicit.
+    /// Returns the open transaction, or starts an implicit one with `begin`.
     ///
     /// # Errors
     /// `InFailedTransaction`.
@@ -53,37 +53,39 @@ impl Current {
         Ok(&open.txn)
     }
 
-    /// The open transaction.
+    /// Returns the open transaction.
     pub(crate) fn txn(&self) -> Option<&Arc<dyn Transaction>> {
         self.0.as_ref().map(|o| &o.txn)
     }
 
-    /// When the open transaction began, in microseconds since 1970; now, when none is open.
+    /// Returns the open transaction's start time in microseconds since the Unix epoch, or the current time if none is
+    /// open.
     pub(crate) fn began(&self) -> i64 {
         self.0.as_ref().map_or_else(clock::now, |o| o.began)
     }
 
-    /// Whether a transaction block is open.
+    /// Returns true if a transaction block is open.
     pub(crate) fn is_explicit(&self) -> bool {
         self.0.as_ref().is_some_and(|o| o.explicit)
     }
 
-    /// Whether only ROLLBACK is possible.
+    /// Returns true if the transaction has failed and can only be rolled back.
     pub(crate) fn is_failed(&self) -> bool {
         self.0.as_ref().is_some_and(|o| o.failed)
     }
 
-    /// Whether a statement has run in it.
+    /// Returns true if a statement has run in the transaction.
     pub(crate) fn is_used(&self) -> bool {
         self.0.as_ref().is_some_and(|o| o.used)
     }
 
-    /// Number of savepoints.
+    /// Returns the number of savepoints.
     pub(crate) fn savepoints(&self) -> usize {
         self.0.as_ref().map_or(0, |o| o.savepoints.len())
     }
 
-    /// Opens a transaction block; an implicit transaction becomes one. False: one was open already.
+    /// Opens a transaction block, or converts an implicit transaction into one. Returns false if a block was already
+    /// open.
     pub(crate) fn begin_block(&mut self, begin: impl FnOnce() -> Arc<dyn Transaction>) -> bool {
         match &mut self.0 {
             Some(open) => !std::mem::replace(&mut open.explicit, true),
@@ -101,7 +103,8 @@ impl Current {
         }
     }
 
-    /// Marks the transaction as failed. One that cannot go on is undone at once: its locks hold nobody up while its client is yet to say ROLLBACK.
+    /// Marks the transaction as failed. Without savepoints it cannot recover, so it is rolled back immediately to
+    /// release its locks before the client sends ROLLBACK.
     pub(crate) fn fail(&mut self) {
         if let Some(open) = &mut self.0 {
             open.failed = true;
@@ -111,10 +114,10 @@ impl Current {
         }
     }
 
-    /// Commits what is open. False: it had failed and was rolled back.
+    /// Commits the open transaction. Returns false if it had failed and was rolled back instead.
     ///
     /// # Errors
-    /// Those of COMMIT.
+    /// Returns commit errors.
     pub(crate) async fn commit(&mut self) -> Result<bool> {
         match self.0.take() {
             Some(open) if open.failed => {
@@ -126,7 +129,7 @@ impl Current {
         }
     }
 
-    /// Rolls back what is open. False: nothing was.
+    /// Rolls back the open transaction. Returns true if it was a transaction block.
     pub(crate) fn rollback(&mut self) -> bool {
         match self.0.take() {
             Some(open) => {
@@ -137,7 +140,7 @@ impl Current {
         }
     }
 
-    /// SAVEPOINT
+    /// Executes SAVEPOINT.
     ///
     /// # Errors
     /// `NoActiveTransaction`, `InFailedTransaction`.
@@ -151,8 +154,8 @@ impl Current {
         Ok(())
     }
 
-    /// ROLLBACK TO SAVEPOINT: the savepoint stays, later ones go, and a failed transaction is well again. Returns the
-    /// savepoint's number and the settings of its time.
+    /// Executes ROLLBACK TO SAVEPOINT. Keeps the savepoint, removes later ones, and clears the failed state. Returns
+    /// the savepoint's index and saved settings.
     ///
     /// # Errors
     /// `NoActiveTransaction`, `InvalidSavepoint`.
@@ -165,7 +168,7 @@ impl Current {
         Ok((at, open.savepoints[at].settings.clone()))
     }
 
-    /// RELEASE SAVEPOINT
+    /// Executes RELEASE SAVEPOINT.
     ///
     /// # Errors
     /// `NoActiveTransaction`, `InFailedTransaction`, `InvalidSavepoint`.
@@ -185,7 +188,7 @@ impl Current {
         })
     }
 
-    /// What ReadyForQuery reports.
+    /// Returns the status that ReadyForQuery reports.
     pub(crate) fn status(&self) -> TransactionStatus {
         match &self.0 {
             Some(Open { explicit: true, failed: true, .. }) => TransactionStatus::Failed,
@@ -202,7 +205,7 @@ fn find(savepoints: &[Savepoint], name: &str) -> Result<usize> {
         .ok_or_else(|| Error::new(ErrorKind::InvalidSavepoint, format!("savepoint \"{name}\" does not exist")))
 }
 
-/// The error for every statement in a failed transaction.
+/// Returns the error for any statement in a failed transaction.
 pub(crate) fn failed() -> Error {
     Error::new(
         ErrorKind::InFailedTransaction,

@@ -29,7 +29,8 @@ impl SqlSession {
     }
 }
 
-/// A replica group replicates by itself, and an external database may have replication of its own.
+/// Returns true for a fragment whose only replica is at an embedded site. Replica groups and external databases may
+/// replicate by themselves.
 fn is_unreplicated(catalog: &Catalog, fragment: &Fragment) -> bool {
     let [site] = fragment.replicas.as_slice() else { return false };
     catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded)

@@ -1,4 +1,4 @@
-//! DDL and EXPLAIN.
+//! Execution of DDL and EXPLAIN.
 
 use super::bound::Bound;
 use super::context::{self, StatementContext};
@@ -41,10 +41,10 @@ impl SqlSession {
         let finds_events =
             matches!(bound.statement.as_ref(), Statement::CreateConsumer(_) | Statement::AlterConsumer { .. });
         if finds_events && txn.options().isolation != Isolation::ReadCommitted {
-            // Events that came after the transaction's snapshot would be forgotten.
+            // Events committed after the transaction's snapshot would be missed.
             return Err(Error::new(
                 ErrorKind::ActiveTransaction,
-                "a consumer is created and altered in the isolation level READ COMMITTED alone",
+                "consumers can only be created or altered at isolation level READ COMMITTED",
             ));
         }
         if let Statement::CreateConsumer(consumer) = bound.statement.as_ref() {
@@ -55,7 +55,7 @@ impl SqlSession {
         {
             return self.create_table_as(&cx, create, query).await;
         }
-        // Defaults such as now() are tried out, so they must find their session.
+        // Binding evaluates defaults such as `now()` to validate them, so they need access to the session.
         let state = cx.engine.running(&cx.state, cx.access.clone());
         if let Statement::ImportSchema { schema, tables, site } = bound.statement.as_ref() {
             let catalog = txn.catalog();
@@ -72,19 +72,19 @@ impl SqlSession {
         let definition = match privileges::bind(&bound.statement, &txn.catalog(), self.identity())? {
             Some(definition) => definition,
             None => ddl::bind(&bound.statement, &txn.catalog(), &state)?
-                .ok_or_else(|| Error::unsupported(first_words(&bound.statement)))?,
+                .ok_or_else(|| Error::unsupported(format!("{} is not supported", first_words(&bound.statement))))?,
         };
         let tag = definition.tag;
         self.carry_out(txn, bound, definition).await?;
         Ok(Execution::Done { tag, rows: None })
     }
 
-    /// Takes the steps of a definition; each sees the catalog that the ones before have left.
+    /// Executes the steps of a DDL statement. Each step sees the catalog that the previous ones produced.
     async fn carry_out(&mut self, txn: &Arc<dyn Transaction>, bound: &Bound, definition: ddl::Bound) -> Result<()> {
         let who = self.identity().clone();
         let checked = txn.catalog();
         privileges::steps(&definition.steps, &checked, &who)?;
-        // Not every definition has a command: what it may do is settled by the newest catalog all the same.
+        // Some DDL statements have no catalog command, but must still be checked against the latest catalog.
         self.check_again(&definition.steps, &checked, &who)?;
         let commands: Vec<Step> = definition.steps.iter().filter(|s| matches!(s, Step::Apply(_))).cloned().collect();
         let mut first = true;
@@ -134,8 +134,8 @@ impl SqlSession {
         Ok(())
     }
 
-    /// The first command has taken the catalog's lock, behind which another definition may have been waited for: what was checked before
-    /// must hold of the catalog that it has left.
+    /// Rechecks privileges if the catalog has changed since `checked`. The first command acquires the catalog lock, and
+    /// may have waited for other DDL that changed them.
     fn check_again(&self, steps: &[Step], checked: &Arc<Catalog>, who: &Identity) -> Result<()> {
         let now = self.engine.cluster.catalog();
         if now.version <= checked.version { Ok(()) } else { privileges::steps(steps, &now, who) }
@@ -155,7 +155,7 @@ impl SqlSession {
             return Err(Error::new(ErrorKind::DuplicateTable, format!("relation \"{}\" already exists", create.name)));
         }
         let plan = context::plan(&cx.state, crate::session::sql::parse_one(&query.to_string())?).await?;
-        // As the columns of a result: the branches of a UNION agree on their types only then.
+        // Optimize first, because the types of a UNION's branches are only unified then.
         let plan = cx.engine.optimize(&cx.state, &plan)?;
         let mut columns = ddl::columns_from_schema(plan.schema().as_arrow(), &create.column_names)?;
         if create.kind == TableKind::Materialized {
@@ -189,9 +189,11 @@ impl SqlSession {
         values: Vec<Value>,
     ) -> Result<Execution> {
         let cx = self.context(txn, bound, values)?;
-        let Statement::Sql(ast) = bound.statement.as_ref() else { return Err(Error::internal("not an EXPLAIN")) };
+        let Statement::Sql(ast) = bound.statement.as_ref() else {
+            return Err(Error::internal("statement is not EXPLAIN"));
+        };
         let Ast::Explain { statement, analyze, verbose, format, options, .. } = ast.as_ref() else {
-            return Err(Error::internal("not an EXPLAIN"));
+            return Err(Error::internal("statement is not EXPLAIN"));
         };
         let mut inner = statement.as_ref().clone();
         dml::params::substitute(&mut inner, &cx.param_types, &cx.params)?;
@@ -207,7 +209,7 @@ impl SqlSession {
 }
 
 impl SqlSession {
-    /// EXPLAIN of a statement that changes rows: what it does, and the query that finds or makes the rows.
+    /// Explains a DML statement: its operation, and the query that finds or produces the rows.
     async fn explain_change(
         &mut self,
         cx: &StatementContext,
@@ -216,9 +218,9 @@ impl SqlSession {
     ) -> Result<Execution> {
         if options.analyze || options.json {
             return Err(Error::unsupported(
-                "EXPLAIN ANALYZE, and FORMAT JSON, of a statement that changes rows is not supported",
+                "EXPLAIN with ANALYZE or FORMAT JSON is not supported for data-modifying statements",
             )
-            .hint("EXPLAIN the SELECT that finds the same rows."));
+            .hint("Use EXPLAIN on a SELECT that finds the same rows."));
         }
         let (with, statement) = match statement {
             Ast::Query(query) => match dml::changing(&query) {
@@ -228,9 +230,7 @@ impl SqlSession {
                     (query.with.clone(), statement.clone())
                 }
                 _ => {
-                    return Err(Error::unsupported(
-                        "EXPLAIN of statements that change rows inside WITH is not supported",
-                    ));
+                    return Err(Error::unsupported("EXPLAIN is not supported for data-modifying statements in WITH"));
                 }
             },
             other => (None, other),
@@ -271,7 +271,7 @@ impl SqlSession {
             }
         };
         let ast = locking::without_locks(crate::session::sql::parse_one(&query)?);
-        // The search for rows names hidden columns; what a user has written must not see them.
+        // The generated row search references hidden columns, but a user's query must not see them.
         let state = if matches!(statement, Ast::Insert(_)) { &cx.state } else { &cx.hidden };
         let plan = context::plan(state, ast).await?;
         let lines = cx.engine.explain(&cx.running_state(state, &plan), &plan, cx.txn.clone(), options).await?;
@@ -280,7 +280,7 @@ impl SqlSession {
     }
 }
 
-/// Applies a command that was allowed; what it makes belongs to this role.
+/// Applies an authorized catalog command, and makes `owner` the owner of the objects that it creates.
 pub(super) async fn apply(txn: &Arc<dyn Transaction>, command: CatalogCommand, owner: &str) -> Result<()> {
     let made = match &command {
         CatalogCommand::CreateTable(new) => vec![new.name.clone()],
@@ -288,7 +288,7 @@ pub(super) async fn apply(txn: &Arc<dyn Transaction>, command: CatalogCommand, o
             vec![table.name.clone()]
         }
         CatalogCommand::CreateSequence(new) => vec![new.name.clone()],
-        // One that is replaced keeps its owner.
+        // A replaced object keeps its owner.
         CatalogCommand::CreateView { name, .. } if txn.catalog().view(name).is_none() => vec![name.clone()],
         CatalogCommand::CreateEndpoint { definition, .. } if txn.catalog().endpoint(&definition.name()).is_none() => {
             vec![definition.name()]
@@ -307,7 +307,7 @@ pub(super) async fn apply(txn: &Arc<dyn Transaction>, command: CatalogCommand, o
     Ok(())
 }
 
-/// Whether a view's query is right, and what it may replace.
+/// Validates a view's query, and its compatibility with the view that it replaces.
 async fn check_view(cx: &StatementContext, create: &CreateView) -> Result<()> {
     let ast = Ast::Query(create.query.clone());
     if locking::locks(&ast) {
@@ -315,7 +315,7 @@ async fn check_view(cx: &StatementContext, create: &CreateView) -> Result<()> {
     }
     let plan = context::plan(&cx.state, ast).await?;
     if !plan.get_parameter_names().map_err(read::map_error)?.is_empty() {
-        return Err(Error::new(ErrorKind::UndefinedParameter, "a view has no parameters: there is no parameter $1"));
+        return Err(Error::new(ErrorKind::UndefinedParameter, "views cannot have parameters"));
     }
     crate::pg::zones::check_definitions(&plan, cx.zone())?;
     let mut columns = super::bound::columns_of(plan.schema().as_arrow())?;

@@ -1,7 +1,7 @@
-//! VERIFY: what the node finds, as rows.
+//! VERIFY: returns the node's findings as rows.
 //!
-//! Invariant: a result is a row for each finding, and after those of a table one of the kind `summary`; a script that counts the others knows
-//! whether all is well.
+//! Invariant: the result has one row per finding, and each table's findings are followed by one row of kind `summary`.
+//! A script can count the other rows to see whether there are problems.
 
 use super::SqlSession;
 use crate::jobs::blobs;
@@ -12,13 +12,13 @@ use atoll_ports::session::{Execution, ResultColumn};
 use atoll_ports::verify::{Finding, Summary, Verified};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-/// Rows of a batch at most: a table's are sent together.
+/// Maximum number of rows per batch. A table's rows are sent together.
 const BATCH: usize = 1024;
 
-/// The kind of the row that sums a table up.
+/// The `kind` of a table's summary row.
 const SUMMARY: &str = "summary";
 
-/// The columns of the result.
+/// Returns the result columns of VERIFY.
 pub(crate) fn columns() -> Vec<ResultColumn> {
     let text = |name: &str| ResultColumn::new(name, SqlType::Text);
     vec![
@@ -33,14 +33,14 @@ pub(crate) fn columns() -> Vec<ResultColumn> {
 }
 
 impl SqlSession {
-    /// Begins to look at tables, in transactions of its own.
+    /// Starts verifying tables, in separate transactions.
     pub(super) fn verify(&mut self, tables: Option<&[String]>, catalog: &Catalog) -> Result<Execution> {
-        // Also what came before it in the same message would not be committed yet.
+        // Earlier statements in the same query string would not be committed yet either.
         if self.current.is_explicit() || self.current.txn().is_some() {
             return Err(Error::new(ErrorKind::ActiveTransaction, "VERIFY cannot run inside a transaction block")
-                .detail("It looks at what is committed, in transactions of its own."));
+                .detail("VERIFY checks committed data in separate transactions."));
         }
-        // It shows keys of rows, and keeps others from changing definitions.
+        // VERIFY reveals row keys and blocks DDL, so it is restricted to administrators.
         privileges::administrator(catalog, &self.identity().current_user, "verify tables")?;
         for name in tables.unwrap_or_default() {
             if catalog.table(name).is_none() {
@@ -50,7 +50,7 @@ impl SqlSession {
                     false => (ErrorKind::UndefinedTable, "does not exist"),
                 };
                 return Err(Error::new(kind, format!("relation \"{name}\" {what}"))
-                    .hint("VERIFY takes tables; all fragments of each are looked at."));
+                    .hint("VERIFY accepts only tables, and checks all of their fragments."));
             }
         }
         let columns = columns();

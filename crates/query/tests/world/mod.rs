@@ -1,6 +1,6 @@
-//! Sessions over a node, as tests of statements use them.
+//! A test fixture that opens SQL sessions on a single node.
 
-#![allow(dead_code, reason = "each test program uses its part")]
+#![allow(dead_code, reason = "each test binary uses only part of this module")]
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_model::{Error, Result, Site as Definition, Value, text};
@@ -23,7 +23,7 @@ impl Environment for Factory {
     }
 }
 
-/// An engine over a node with embedded sites; others are opened as they are made.
+/// An SQL engine on a node with embedded sites. Other sites are opened when they are created.
 pub struct World {
     _dir: tempfile::TempDir,
     pub engine: SqlEngine,
@@ -52,11 +52,11 @@ impl World {
     }
 }
 
-/// A client.
+/// A test client with one session.
 pub struct Client(Box<dyn Session>);
 
 impl Client {
-    /// Runs statements as a client that sends each by itself; the last one's rows, a line each.
+    /// Runs each statement separately, and returns the last one's rows as lines.
     pub async fn run(&mut self, sql: &str) -> Result<Vec<String>> {
         let mut lines = vec![];
         for statement in self.0.parse(sql)? {
@@ -90,7 +90,7 @@ impl Client {
                 Ok(lines)
             }
             Execution::Done { tag, rows } => Ok(vec![rows.map_or(tag.into(), |n| format!("{tag} {n}"))]),
-            _ => Err(Error::internal("an answer that no test expects")),
+            _ => Err(Error::internal("unexpected kind of statement result")),
         }
     }
 

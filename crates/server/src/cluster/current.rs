@@ -1,6 +1,6 @@
-//! The database as the sessions of a node have it: whichever [`Node`] runs transactions there now.
+//! The `Cluster` that a node's sessions use. It delegates to the [`Node`] of the current term.
 //!
-//! With each term comes another one. Sessions outlive that: what they begin next, they begin at the new one.
+//! Each term has a new `Node`. Sessions outlive terms, and begin their next transaction on the new one.
 
 use std::sync::Arc;
 
@@ -13,21 +13,21 @@ use atoll_ports::cluster::{Cluster, DataDirectory, NodeInfo, Transaction};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::splits::Splitter;
 
-/// The node of the present term, or of the last one.
+/// The `Node` of the current or most recent term.
 pub struct Current(ArcSwap<Node>);
 
 impl Current {
-    /// Begins with the node of the first term.
+    /// Creates the handle with the node of the first term.
     pub fn new(node: Arc<Node>) -> Arc<Current> {
         Arc::new(Current(ArcSwap::new(node)))
     }
 
-    /// Another term has begun.
+    /// Replaces the node when a new term begins.
     pub fn is(&self, node: Arc<Node>) {
         self.0.store(node);
     }
 
-    /// The node.
+    /// Returns the current node.
     pub fn node(&self) -> Arc<Node> {
         self.0.load_full()
     }

@@ -1,4 +1,4 @@
-//! How a node becomes a member of a cluster: it founds one, joins one, rejoins its own, or is a member already.
+//! How a node becomes a cluster member: it founds a cluster, joins one, rejoins its own, or is already a member.
 //!
 //! Invariant: a node with a join list founds a cluster only at the request of `atoll init`. A node without one does so
 //! only after it has listened for a cluster that it already belongs to.
@@ -19,10 +19,10 @@ use tokio::time::Instant;
 use super::waiting;
 use crate::config::ServeConfig;
 
-/// How long a step of joining may take before the node reports that it waits.
+/// How long a step of joining may take before the node reports that it is waiting.
 const EXPLAIN_DELAY: Duration = Duration::from_secs(1);
 
-/// What a node needs to enter a cluster.
+/// The context that a node needs to enter a cluster.
 pub(super) struct Entry<'a> {
     pub(super) config: &'a ServeConfig,
     pub(super) me: NodeId,
@@ -31,7 +31,7 @@ pub(super) struct Entry<'a> {
     pub(super) own: Arc<dyn Site>,
     pub(super) marks: &'a Marks,
     pub(super) bootstrap: &'a Bootstrap,
-    /// Where clients find the reason why the node does not serve them yet.
+    /// Publishes the reason why the node does not serve clients yet.
     pub(super) place: &'a watch::Sender<Availability>,
     /// Makes the transport reject other clusters.
     pub(super) set_cluster: &'a (dyn Fn(ClusterId) + Send + Sync),
@@ -73,7 +73,7 @@ impl Entry<'_> {
         let has_entered = membership::has_entered(&*self.own).await?;
         if let Some(cluster) = consensus.cluster() {
             if members.iter().any(|member| member.node == self.me && member.address != self.address) {
-                tracing::info!(address = self.address, "telling the others of this node's new address");
+                tracing::info!(address = self.address, "announcing this node's new address to the cluster");
                 self.explain(waiting::for_new_address, self.join(consensus, &seeds)).await?;
             } else if !has_entered {
                 self.explain(for_admission, self.join(consensus, &seeds)).await?;

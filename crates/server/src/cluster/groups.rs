@@ -1,6 +1,6 @@
-//! The replica groups that this node drives while it leads, for other nodes.
+//! Serves the replica groups that this node drives as coordinator to other nodes.
 //!
-//! Invariant: a group is given out in the epoch in which this node leads, and in no other.
+//! Invariant: a group is served only for the epoch in which this node is the coordinator.
 
 use std::sync::{Arc, Weak};
 
@@ -14,9 +14,9 @@ use atoll_ports::site::{Branch, Replica, Site};
 use atoll_query::Workspace;
 use parking_lot::RwLock;
 
-/// The groups.
+/// The host of this node's replica groups.
 pub struct Groups {
-    /// The last term that this node has taken part in, and its part.
+    /// The epoch of the last term that this node joined, and its `Node` in that term.
     term: RwLock<(u64, Weak<Node>)>,
     workspace: Workspace,
 }
@@ -26,7 +26,7 @@ impl Groups {
         Arc::new(Groups { term: RwLock::default(), workspace })
     }
 
-    /// A term has begun.
+    /// Records that a new term has begun.
     pub fn are_of(&self, epoch: u64, node: &Arc<Node>) {
         *self.term.write() = (epoch, Arc::downgrade(node));
     }
@@ -34,14 +34,14 @@ impl Groups {
 
 #[dyn_async]
 impl Host for Groups {
-    /// Groups end with the term of their driver, and are fenced at their members.
+    /// A no-op, because groups end with their driver's term and are fenced at their members.
     async fn admit(&self, _: u64) -> Result<()> {
         Ok(())
     }
 
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
         let (now, node) = &*self.term.read();
-        let over = || Error::new(ErrorKind::CoordinatorChanged, "another node drives the replica groups now");
+        let over = || Error::new(ErrorKind::CoordinatorChanged, "replica groups are now driven by another node");
         node.upgrade().filter(|_| *now == epoch).ok_or_else(over)?.group(id)
     }
 

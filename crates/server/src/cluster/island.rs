@@ -1,6 +1,8 @@
-//! A node that reaches no majority for a while, and goes on with what lies at it alone ([`atoll_node::island`]).
+//! Minority mode: a node that cannot reach a majority keeps serving the data that is stored only on it
+//! ([`atoll_node::island`]).
 //!
-//! Invariant: an island has this node's sites for itself, and ends before the node takes part in another term.
+//! Invariant: in minority mode the node has exclusive use of its sites. The mode ends before the node joins another
+//! term.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,13 +25,14 @@ use tokio::sync::watch;
 
 use super::term::{Terms, removed, vacant};
 
-/// How long nobody coordinates before a node goes on by itself. Longer than a new coordinator takes, and shorter than clients wait for one.
+/// How long there must be no coordinator before a node enters minority mode. This is longer than an election takes, and
+/// shorter than clients wait for one.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long something that was begun on an island may take to see that that is over.
+/// The lease duration in minority mode, which bounds how long an operation takes to notice that the mode has ended.
 const TENURE: Duration = Duration::from_millis(20);
 
-/// Resolves when nobody has coordinated for a while.
+/// Returns once there has been no coordinator for a while.
 pub async fn deserted(mut role: watch::Receiver<Role>) {
     loop {
         if role.wait_for(|role| *role == Role::Vacant).await.is_err() {
@@ -43,10 +46,10 @@ pub async fn deserted(mut role: watch::Receiver<Role>) {
 }
 
 impl Terms {
-    /// Waits until somebody coordinates, and meanwhile serves clients what lies at this node alone.
+    /// Waits for a coordinator. In the meantime, serves the data that is stored only on this node.
     pub(super) async fn wait(self: &Arc<Self>, role: &mut watch::Receiver<Role>, place: &watch::Sender<Availability>) {
         let mut is_removed = self.consensus.is_removed();
-        // Whether it was in time is seen from both.
+        // The checks below determine whether the wait timed out.
         tokio::select! {
             _ = tokio::time::timeout(PATIENCE, until_clear(role, &mut is_removed)) => {}
             () = self.explain(place), if self.is_new() => {}
@@ -55,9 +58,9 @@ impl Terms {
             return;
         }
         if *is_removed.borrow() {
-            tracing::warn!("this node was removed from the cluster, and serves nobody any more");
+            tracing::warn!("this node was removed from the cluster and no longer serves clients");
             place.send_modify(|now| *now = Err(removed()));
-            // It may join again.
+            // The node may be added again.
             tokio::select! {
                 _ = role.wait_for(|role| *role != Role::Vacant) => {}
                 _ = is_removed.wait_for(|removed| !removed) => {}
@@ -65,13 +68,13 @@ impl Terms {
             return;
         }
         if self.is_ending.load(Ordering::Relaxed) {
-            // Where all nodes are stopped at once, the last one is no island for its last seconds.
+            // When all nodes are stopped together, the last one should not enter minority mode just before it exits.
             return until_clear(role, &mut is_removed).await;
         }
         let island = match Island::begin(self).await {
             Ok(island) => island,
             Err(error) => {
-                tracing::info!(%error, "this node cannot go on by itself");
+                tracing::info!(%error, "could not enter minority mode");
                 return tokio::select! {
                     () = until_clear(role, &mut is_removed) => {}
                     () = self.explain(place) => {}
@@ -82,11 +85,11 @@ impl Terms {
         until_clear(role, &mut is_removed).await;
         place.send_modify(|now| *now = Err(vacant()));
         island.end().await;
-        tracing::info!("this node does not go on by itself any more");
+        tracing::info!("left minority mode");
     }
 }
 
-/// Resolves when somebody coordinates, or this node was removed. An error means that this process ends.
+/// Returns when there is a coordinator or this node has been removed, or if the process is shutting down.
 async fn until_clear(role: &mut watch::Receiver<Role>, is_removed: &mut watch::Receiver<bool>) {
     tokio::select! {
         _ = role.wait_for(|role| *role != Role::Vacant) => {}
@@ -94,7 +97,7 @@ async fn until_clear(role: &mut watch::Receiver<Role>, is_removed: &mut watch::R
     }
 }
 
-/// A node by itself.
+/// A node running in minority mode.
 struct Island {
     node: Arc<Node>,
     database: Arc<dyn Database>,
@@ -103,46 +106,51 @@ struct Island {
 }
 
 impl Island {
+    /// Enters minority mode.
+    ///
     /// # Errors
-    /// Why it cannot be known here what others may have changed.
+    /// Fails if this node cannot rule out that other nodes have changed its data or the catalog.
     async fn begin(terms: &Arc<Terms>) -> Result<Island> {
         let unknown = |why| Error::new(ErrorKind::CannotConnectNow, why);
         let last = terms.sessions.lock().as_ref().map(|(current, _)| current.node());
-        let last = last.ok_or_else(|| unknown("it has not taken part since it was started"))?;
-        let remains = last.remains().ok_or_else(|| unknown("the catalog may have changed without it"))?;
+        let last = last.ok_or_else(|| unknown("this node has not joined a term since it started"))?;
+        let remains = last.remains().ok_or_else(|| unknown("the catalog may have changed without this node"))?;
         let epoch = remains.epoch();
         let check = |used: Option<Instant>| match (remains.since(), used) {
             (Some(since), Some(used)) if used > since => {
-                Err(unknown("other nodes have used its sites since it was out"))
+                Err(unknown("other nodes have used this node's sites since it left the term"))
             }
             _ => Ok(()),
         };
-        // Before as well, so that nobody's transactions are ended in vain.
+        // Also check before closing the sites, to avoid aborting other nodes' transactions needlessly.
         check(terms.sites.last_used())?;
         let closed = Closed { terms: terms.clone(), is_over: Arc::default() };
         check(terms.sites.close(epoch).await?)?;
         let unsettled = terms.engine.store().unsettled().into_iter().map(FragmentId).collect();
         let remains = remains.without(unsettled);
-        tracing::warn!(fragments = remains.served(), "without a majority, this node serves only what lies at it alone");
+        tracing::warn!(
+            fragments = remains.served(),
+            "no majority is reachable; serving only the data that is stored solely on this node"
+        );
         let nobody = Nobody { terms: terms.clone(), epoch, is_over: closed.is_over.clone() };
         let node = Node::open(Box::new(Surroundings { nobody: Arc::new(nobody), remains })).await?;
         let database = terms.database(&node);
         Ok(Island { node, database, epoch, closed })
     }
 
-    /// Ends what is under way, and lets others use the sites again.
+    /// Aborts running work, and reopens the sites to other nodes.
     async fn end(self) {
         self.closed.is_over.store(true, Ordering::Relaxed);
         self.node.abandon();
         tokio::time::sleep(TENURE).await;
-        // Goes the way of commits, so those that were let pass have come to their end.
+        // Admission is ordered with commits, so this waits for the commits that were already accepted.
         if let Err(error) = self.closed.terms.engine.admit(self.epoch).await {
-            tracing::debug!(%error, "the end of an island");
+            tracing::debug!(%error, "could not wait for pending commits when leaving minority mode");
         }
     }
 }
 
-/// This node's sites are closed to others until this is dropped.
+/// A guard that keeps this node's sites closed to other nodes until it is dropped.
 struct Closed {
     terms: Arc<Terms>,
     is_over: Arc<AtomicBool>,
@@ -155,7 +163,7 @@ impl Drop for Closed {
     }
 }
 
-/// What an island's transactions find around them: this node's embedded sites.
+/// The `Environment` in minority mode, which contains only this node's embedded sites.
 struct Surroundings {
     nobody: Arc<Nobody>,
     remains: Remains,
@@ -191,15 +199,15 @@ impl Environment for Surroundings {
     }
 }
 
-/// The way to the other nodes of a term that has none: this one leads it until it is over.
+/// `Links` without peers. This node is the coordinator until minority mode ends.
 struct Nobody {
     terms: Arc<Terms>,
     epoch: u64,
     is_over: Arc<AtomicBool>,
 }
 
-fn nobody() -> Error {
-    Error::new(ErrorKind::SiteUnavailable, "this node reaches no majority of the cluster's nodes")
+fn no_majority_error() -> Error {
+    Error::new(ErrorKind::SiteUnavailable, "no majority of the cluster's nodes is reachable from this node")
 }
 
 #[dyn_async]
@@ -217,11 +225,11 @@ impl Links for Nobody {
     }
 
     async fn ask(&self, _: NodeId, _: Bytes, _: Duration) -> Result<Bytes> {
-        Err(nobody())
+        Err(no_majority_error())
     }
 
     async fn converse(&self, _: NodeId, _: Bytes) -> Result<Conversation> {
-        Err(nobody())
+        Err(no_majority_error())
     }
 
     fn tenure(&self) -> Duration {
@@ -245,11 +253,11 @@ impl Links for Nobody {
     }
 
     async fn timestamp(&self) -> Result<Timestamp> {
-        Err(nobody())
+        Err(no_majority_error())
     }
 
     async fn fence(&self, _: u64) -> Result<()> {
-        Err(nobody())
+        Err(no_majority_error())
     }
 
     async fn admit_only(&self, _: &[Incarnation], _: u32) -> Result<()> {
@@ -257,10 +265,10 @@ impl Links for Nobody {
     }
 
     async fn add(&self, _: &str) -> Result<()> {
-        Err(nobody())
+        Err(no_majority_error())
     }
 
     async fn remove(&self, _: NodeId) -> Result<()> {
-        Err(nobody())
+        Err(no_majority_error())
     }
 }

@@ -1,4 +1,4 @@
-//! The way between nodes that run transactions in one term, over the cluster's transport and its replicated values.
+//! Implements `Links` between the nodes of one term, using the cluster's transport and consensus state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +14,18 @@ use bytes::Bytes;
 
 use super::term::Terms;
 
-/// A term, as this node is connected in it.
+/// This node's connections to the other nodes in a term.
 pub struct TermLinks {
     pub(super) here: Arc<Terms>,
     pub(super) lead: NodeId,
     pub(super) epoch: u64,
-    /// Under what number this node commits among the replicated values: another one each time that it takes part.
+    /// The writer ID under which this node commits to the consensus state. It changes each time the node joins a term.
     pub(super) writer: u64,
 }
 
 impl TermLinks {
     fn address(&self, node: NodeId) -> Result<String> {
-        let unknown = || Error::new(ErrorKind::SiteUnavailable, format!("node {node} is no member of the cluster"));
+        let unknown = || Error::new(ErrorKind::SiteUnavailable, format!("node {node} is not a member of the cluster"));
         self.here.consensus.address(node).ok_or_else(unknown)
     }
 }
@@ -72,7 +72,7 @@ impl Links for TermLinks {
             Role::Vacant => false,
         };
         if role.wait_for(is_later).await.is_err() {
-            // This process ends.
+            // The process is shutting down.
             std::future::pending::<()>().await;
         }
         tokio::time::sleep(self.here.coordination.grace()).await;

@@ -1,5 +1,6 @@
-//! What clients are told by a node that can neither take part nor go on by itself, as too few others are there: whom it waits for. They are told
-//! at once, since that may last for as long as nobody starts those nodes.
+//! Errors for clients of a node that can neither join a term nor enter minority mode, because too few nodes are
+//! reachable. The errors name the missing nodes. They are returned immediately, because the state lasts until those
+//! nodes are started.
 
 use std::time::Duration;
 
@@ -10,11 +11,11 @@ use tokio::sync::watch;
 
 use super::term::{Terms, vacant};
 
-/// How long after its start a node has heard of all that are there.
+/// Time after startup by which a node has received heartbeats from all live nodes.
 pub(super) const HEARD: Duration = Duration::from_secs(3);
 
 impl Terms {
-    /// Keeps telling clients whom this node waits for. Never ends: whoever calls it gives it up when that is over.
+    /// Keeps publishing which nodes this node is waiting for. Never returns, so the caller must cancel it.
     pub(super) async fn explain(&self, place: &watch::Sender<Availability>) {
         tokio::time::sleep_until(self.since + HEARD).await;
         let mut views = self.members.changes();
@@ -22,13 +23,13 @@ impl Terms {
             let why = self.waits_for().map_or_else(vacant, Unavailable::ForLong);
             place.send_modify(|now| *now = Err(why));
             if views.changed().await.is_err() {
-                // This process ends.
+                // The process is shutting down.
                 std::future::pending().await
             }
         }
     }
 
-    /// Why nobody can coordinate; `None`: a majority is there, and will choose somebody.
+    /// Returns the reason why no coordinator can be elected, or `None` if a majority is reachable.
     fn waits_for(&self) -> Option<Error> {
         let voters = self.consensus.members().into_iter().filter(|member| member.voter).map(|member| member.node);
         let (there, missing): (Vec<NodeId>, Vec<NodeId>) =
@@ -40,7 +41,7 @@ impl Terms {
     }
 }
 
-/// Why a node cannot yet tell whether it may use its store, or cannot rejoin with a stale one.
+/// Returns the error for a node that cannot yet tell whether its store is current, or cannot rejoin with a stale one.
 pub(super) fn without_verdict(me: NodeId, marks: &Marks) -> Error {
     let (mut stale, silent) = marks.missing_voters();
     if marks.is_stale() {
@@ -64,11 +65,11 @@ fn no_majority(stale: Vec<NodeId>, silent: Vec<NodeId>, all: usize) -> Error {
         false => format!("Start {}. The outdated directories are then rebuilt automatically.", named(&silent)),
     };
     Error::new(ErrorKind::CannotConnectNow, message)
-        .detail(format!("It takes {} of {all} nodes with current data directories to answer SQL.", all / 2 + 1))
+        .detail(format!("Serving SQL requires {} of {all} nodes with current data directories.", all / 2 + 1))
         .hint(hint)
 }
 
-/// Lists nodes in a sentence.
+/// Formats a list of nodes for a message.
 pub(super) fn named(nodes: &[NodeId]) -> String {
     let numbers: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     match numbers.split_last() {
@@ -78,12 +79,15 @@ pub(super) fn named(nodes: &[NodeId]) -> String {
     }
 }
 
-/// The client need not have authenticated yet, so the message contains no addresses.
+/// Returns the error for missing nodes. The client may not have authenticated yet, so it contains no addresses.
 fn too_few(missing: &[NodeId], all: usize) -> Error {
     let named = named(missing);
-    Error::new(ErrorKind::CannotConnectNow, format!("this node waits for {named}, which it does not reach"))
-        .detail(format!("It takes a majority of the cluster's nodes, {} of {all}, to answer SQL.", all / 2 + 1))
-        .hint("Start them. GET /status at this node's HTTP port shows where they are to be. A node that was removed begins anew with an empty data directory.")
+    Error::new(ErrorKind::CannotConnectNow, format!("this node is waiting for {named}, which it cannot reach"))
+        .detail(format!("Serving SQL requires a majority of the cluster's nodes, {} of {all}.", all / 2 + 1))
+        .hint(
+            "Start the missing nodes. GET /status on this node's HTTP port shows their addresses. A node that was \
+removed must be restarted with an empty data directory.",
+        )
 }
 
 #[cfg(test)]
@@ -98,10 +102,10 @@ mod tests {
             (error.message().to_owned(), error.detail_text().unwrap_or_default().to_owned())
         };
         let (message, detail) = said(&[1], 2);
-        assert_eq!(message, "this node waits for node 1, which it does not reach");
+        assert_eq!(message, "this node is waiting for node 1, which it cannot reach");
         assert!(detail.contains("2 of 2"), "{detail}");
         let (message, detail) = said(&[1, 3, 4], 5);
-        assert_eq!(message, "this node waits for nodes 1, 3 and 4, which it does not reach");
+        assert_eq!(message, "this node is waiting for nodes 1, 3 and 4, which it cannot reach");
         assert!(detail.contains("3 of 5"), "{detail}");
     }
 

@@ -1,9 +1,9 @@
-//! A node of a cluster: what a process is that was given a `node_id`.
+//! A cluster node: the mode of a process that has a `node_id`.
 //!
-//! Every node has a replica of what all agree on, serves its embedded sites to the others, takes clients and runs their transactions. One of them leads at a
-//! time ([`term`]): it sees to what concerns all.
+//! Every node holds a replica of the consensus state, serves its embedded sites to the other nodes, accepts clients and
+//! runs their transactions. One node at a time is the coordinator ([`term`]), which runs the cluster-wide tasks.
 //!
-//! Invariant: whoever leads does so in an epoch, and each place that is changed in it has admitted that epoch before.
+//! Invariant: a coordinator acts within an epoch, and every participant admits that epoch before it is changed in it.
 
 mod current;
 mod entry;
@@ -56,7 +56,8 @@ use process::ThisNode;
 use services::Services;
 use startup::Startup;
 
-/// The embedded sites of a node are one participant. Databases are participants by the ids of their sites, which are far below.
+/// Returns the participant ID of a node's embedded sites. External databases use their site IDs as participant IDs,
+/// which are far lower.
 fn participant(node: NodeId) -> ParticipantId {
     ParticipantId(1 << 31 | u32::from(node.0))
 }
@@ -66,18 +67,18 @@ pub struct Member {
     listening: Listening,
     process: Arc<ThisNode>,
     running: JoinHandle<()>,
-    /// Receives the outcome of the start; `None` once that is known.
+    /// Receives the outcome of the startup. `None` once it has been received.
     started: Option<oneshot::Receiver<Result<()>>>,
-    /// The stored catalog had a role with a password when the node started.
+    /// True if the stored catalog had a role with a password when the node started.
     had_password: bool,
-    /// The thread on which it listens. The last to go.
+    /// The thread that serves other nodes. Dropped last.
     _event_loop: Option<EventLoop>,
 }
 
-/// What sessions are opened at, while this node runs transactions.
+/// Watches the database on which sessions are opened, or the reason why it is unavailable.
 type Place = watch::Receiver<Availability>;
 
-/// Starts a node, and opens its client listeners as soon as it has started or can tell clients what it waits for.
+/// Starts a node. Opens its client listeners as soon as it has started or can report what it is waiting for.
 pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Result<(Member, FrontHandle), StartError> {
     let first = wiring::first_password(config)?;
     let event_loop = EventLoop::start("atoll-nodes")?;
@@ -87,10 +88,10 @@ pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Resul
         started = member.until_started() => started?,
         () = until_explained(place.clone()) => {}
     }
-    // Clients beyond loopback are let in before this node takes part again, also when it cannot.
+    // Decide this before the node has rejoined, so that remote clients are admitted even if it cannot rejoin.
     let is_guarded = match member.process.terms.get() {
         Some(terms) => has_password(|key| terms.consensus.value(key)),
-        // Probes have to reach a node that waits. No client can log in until the password is set.
+        // Health probes must reach a waiting node. No client can log in until the password is set.
         None => member.had_password || first.is_some(),
     };
     let password_pending = password::set_in_background(place.clone(), first);
@@ -99,7 +100,7 @@ pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Resul
     Ok((member, front))
 }
 
-/// Returns when the node has a reason for rejecting clients at once, or has failed.
+/// Returns when the node has a reason to reject clients immediately, or has failed.
 async fn until_explained(mut place: Place) {
     let _ = place.wait_for(|now| matches!(now, Err(Unavailable::ForLong(_)))).await;
 }
@@ -213,10 +214,10 @@ impl Member {
         let Some(started) = &mut self.started else { return Ok(()) };
         let outcome = started.await;
         self.started = None;
-        outcome.map_err(|_| Error::internal("the task that starts the node has panicked"))?
+        outcome.map_err(|_| Error::internal("node startup task panicked"))?
     }
 
-    /// Has another node coordinate, if this one does, so that clients notice little of this one's end.
+    /// Hands the coordinator role to another node if this node holds it, so that a shutdown disturbs clients little.
     pub async fn resign(&self) {
         if let Some(terms) = self.process.terms.get() {
             terms.is_ending.store(true, Ordering::Relaxed);
@@ -224,7 +225,7 @@ impl Member {
         }
     }
 
-    /// Says goodbye, and stops.
+    /// Leaves the cluster gracefully and stops the node.
     pub async fn shutdown(self) {
         let terms = self.process.terms.get();
         if let Some(terms) = terms {
@@ -235,7 +236,7 @@ impl Member {
             terms.abandon();
             terms.members.leave().await;
             if let Err(error) = terms.run.end(terms.engine.store()).await {
-                tracing::warn!(%error, "this run will be taken for one that has crashed");
+                tracing::warn!(%error, "could not record clean shutdown; this incarnation will be treated as crashed");
             }
             terms.consensus.close().await;
         }
@@ -244,7 +245,7 @@ impl Member {
     }
 }
 
-/// This node's embedded sites, for other nodes.
+/// Serves this node's embedded sites to other nodes.
 struct Sites {
     engine: Arc<EmbeddedEngine>,
     workspace: Workspace,

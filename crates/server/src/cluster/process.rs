@@ -1,4 +1,4 @@
-//! What a node of a cluster is to HTTP clients, apart from its database.
+//! The `Process` implementation of a cluster node: the status and operations that HTTP exposes besides the database.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::term::{self, Terms};
 use crate::gauges::{self, TransactionCounter};
 use crate::wiring;
 
-/// This node.
+/// The process-wide state of this cluster node.
 pub struct ThisNode {
     pub me: NodeId,
     pub marks: Arc<Marks>,
@@ -27,11 +27,11 @@ pub struct ThisNode {
 
 impl ThisNode {
     fn terms(&self) -> Result<&Terms> {
-        let waiting = || Error::new(ErrorKind::SiteUnavailable, "this node has not entered its cluster yet");
+        let waiting = || Error::new(ErrorKind::SiteUnavailable, "this node has not joined its cluster yet");
         self.terms.get().map(|terms| &**terms).ok_or_else(waiting)
     }
 
-    /// Its database, from the first term on.
+    /// Returns the node's database, which exists from the first term on.
     fn current(&self) -> Option<Arc<Current>> {
         self.terms.get()?.sessions.lock().as_ref().map(|(current, _)| current.clone())
     }
@@ -42,7 +42,8 @@ impl ThisNode {
         catalog.sites.values().any(|site| site.node() == Some(self.me)) && (!needs_password || catalog.has_password())
     }
 
-    /// The members of the cluster. Until the failure detector runs, only the exchange of marks shows which are alive.
+    /// Returns the members of the cluster. Until the failure detector runs, only the exchange of high-water marks shows
+    /// which are alive.
     fn members(&self) -> Vec<NodeInfo> {
         if let Some(terms) = self.terms.get() {
             return terms.nodes();
@@ -148,7 +149,8 @@ impl Process for ThisNode {
     }
 
     async fn timestamp(&self) -> Option<Timestamp> {
-        // A write must not have the servers chosen: a cluster that is still forming would choose a single one.
+        // A write must not trigger the choice of timestamp servers, because a cluster that is still forming would
+        // choose only one.
         self.terms.get()?.timestamps.next().await.ok()
     }
 }

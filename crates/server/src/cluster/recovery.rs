@@ -1,7 +1,7 @@
-//! What a node does with its replicas after it has rejoined with an empty or older store.
+//! Recovery of a node's replicas after it has rejoined with an empty or outdated store.
 //!
 //! Leaderless replicas and members of replica groups are marked stale in the store, and their own protocols refill
-//! them. All other replicas are taken out of service in the catalog, from where they catch up like any other.
+//! them. All other replicas are taken out of service in the catalog, and then catch up like any stale replica.
 //!
 //! Invariant: the node's sites are offline until the catalog relies on none of their old replicas.
 
@@ -19,7 +19,7 @@ use super::term::Terms;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Begins the run of a node that has entered its cluster, and takes its sites offline if they are stale.
+/// Begins a new incarnation of a node that has entered its cluster, and takes its sites offline if they are stale.
 pub(super) async fn begin_run(
     marks: &Marks,
     engine: &Arc<EmbeddedEngine>,

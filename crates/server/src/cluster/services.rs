@@ -38,7 +38,7 @@ impl Services {
         }
     }
 
-    /// The handlers for the listener.
+    /// Returns the RPC handlers for the listener.
     pub(super) fn answerers(&self, marks: &Arc<Marks>) -> Answerers {
         let guarded = |slot: &Arc<Slot>| Arc::new(Guarded { marks: marks.clone(), slot: slot.clone() });
         Answerers::default()
@@ -57,7 +57,7 @@ impl Services {
 /// Holds the handler of a service, and rejects requests while there is none.
 pub(super) struct Slot {
     handler: RwLock<Option<Arc<dyn Answerer>>>,
-    /// The kind of error that the callers of this service expect from a node that is not there.
+    /// The kind of error that this service's callers expect from an unavailable node.
     kind: ErrorKind,
 }
 
@@ -71,7 +71,7 @@ impl Slot {
     }
 
     fn get(&self) -> Result<Arc<dyn Answerer>> {
-        self.handler.read().clone().ok_or_else(|| Error::new(self.kind, "this node does not take part yet"))
+        self.handler.read().clone().ok_or_else(|| Error::new(self.kind, "this node is not ready to serve requests yet"))
     }
 }
 

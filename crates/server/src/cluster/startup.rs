@@ -1,5 +1,5 @@
-//! The life of a node after it has begun to listen: it checks its store, enters the cluster, and takes part in terms
-//! until it is stopped or finds a conflict.
+//! The lifecycle of a node once it is listening. It checks its store, enters the cluster, and joins terms until it is
+//! stopped or detects a conflict.
 //!
 //! Invariant: Raft does not run on a store before [`Marks`] has found it current or has erased its consensus state.
 
@@ -29,7 +29,7 @@ use super::{Sites, groups, missing, policy, recovery, waiting};
 use crate::config::ServeConfig;
 use crate::wiring;
 
-/// The site that a fresh process begins with: any would do to reach the values that are kept with embedded sites.
+/// The first site of a new process. Any embedded site would do for accessing the node's local values.
 const FIRST_SITE: SiteId = SiteId(1);
 
 /// Reports that the node has started, or why it cannot.
@@ -53,8 +53,8 @@ pub(super) struct Startup {
 }
 
 impl Startup {
-    /// Runs the node until the task is aborted. A node that cannot go on keeps listening: its clients get the reason,
-    /// and its peers still hear what it knows.
+    /// Runs the node until the task is aborted. After a fatal error the node keeps listening, so that clients get the
+    /// reason and peers still receive its high-water marks.
     pub(super) async fn run(self, stored: StoredState, started: oneshot::Sender<Result<()>>) {
         let mut started = Some(started);
         let error = tokio::select! {
@@ -85,8 +85,8 @@ impl Startup {
             set_cluster: &*self.set_cluster,
         };
         let (has_cluster, has_peers) = (stored.cluster().is_some(), stored.members().iter().any(|m| m.node != self.me));
-        // Another cluster at a member's address is no configuration error: the founder may have lost its disk, and
-        // has to hear from this node.
+        // Another cluster at a member's address is not a configuration error. The founder may have lost its disk, and
+        // needs to be contacted by this node.
         let mut strangers = self.config.join.clone();
         strangers.retain(|seed| stored.members().iter().all(|member| member.address != *seed));
         drop(stored);
@@ -97,7 +97,7 @@ impl Startup {
         if !has_cluster {
             entry.look_for_former_cluster(has_peers).await?;
         } else if self.marks.phase() != Phase::Joining && self.verify(started).await == Verdict::Stale {
-            tracing::warn!("this node's data directory is older than the cluster remembers; rejoining");
+            tracing::warn!("this node's data directory is older than the cluster's record of it; rejoining");
             self.marks.begin_rejoining(None).await?;
         }
 
@@ -116,7 +116,8 @@ impl Startup {
         Ok(())
     }
 
-    /// Waits for the verdict about the store. If that takes other nodes to start, clients are told which.
+    /// Waits until the store is found to be current or stale. If that requires other nodes to start, clients are told
+    /// which.
     async fn verify(&self, started: &mut Started) -> Verdict {
         if let Some(verdict) = self.marks.verdict() {
             return verdict;

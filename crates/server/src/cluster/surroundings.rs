@@ -1,6 +1,7 @@
-//! What the transactions of a coordinator find around them: embedded sites here and at other nodes, databases, the other nodes.
+//! The `Environment` of a cluster node: embedded sites on this and other nodes, external databases, and the other
+//! nodes.
 //!
-//! Invariant: every site is asked for in the coordinator's epoch.
+//! Invariant: every site is opened in the coordinator's epoch.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use super::links::TermLinks;
 use super::participant;
 use super::term::Terms;
 
-/// The surroundings of one term.
+/// The environment of one term.
 pub struct Surroundings {
     links: Arc<TermLinks>,
     remotes: Mutex<HashMap<NodeId, Arc<RemoteNode>>>,
@@ -44,7 +45,7 @@ impl Surroundings {
         let (consensus, caller) = (here.consensus.clone(), Caller { epoch: *epoch, run });
         let address = move || consensus.address(node);
         let terms = here.clone();
-        // When all nodes are told to stop, some are gone before their goodbye is heard.
+        // When all nodes are stopped together, some exit before their leave message is received.
         let has_left =
             move || terms.is_ending.load(Ordering::Relaxed) || terms.members.is_over() || terms.members.has_left(node);
         RemoteNode::new(here.transport.clone(), address, has_left, target, caller, Pace::default(), here.sites.runs())
@@ -91,7 +92,7 @@ impl Environment for Surroundings {
 }
 
 impl Terms {
-    /// The members of the cluster, and what the failure detector knows of them.
+    /// Returns the members of the cluster, with their state according to the failure detector.
     pub(super) fn nodes(&self) -> Vec<NodeInfo> {
         let register = *self.consensus.register().borrow();
         let views = self.members.views();
@@ -114,7 +115,7 @@ impl Terms {
     }
 }
 
-/// What the failure detector says, as views show it.
+/// Returns the name of a failure detector state as shown in system views.
 fn named(state: State) -> &'static str {
     match state {
         State::Alive => NodeInfo::ALIVE,

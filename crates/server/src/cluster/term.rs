@@ -1,13 +1,14 @@
-//! Terms: one node leads the cluster at a time, and all that reach it run transactions together ([`atoll_node`]).
+//! Terms: one node is the coordinator at a time, and all nodes that can reach it run transactions together
+//! ([`atoll_node`]).
 //!
-//! A term begins like a restart of a process by itself: the catalog is read from where all nodes have it, and what is in doubt at the sites is found
-//! and finished by the node that leads. At each node it ends when another one begins, or the node cannot tell. Sessions wait for the
-//! next one, without the transactions that they had under way.
+//! A term begins like the restart of a standalone server. The catalog is read from the consensus state, and the
+//! coordinator resolves the in-doubt transactions at the sites. On each node, a term ends when another begins or when
+//! the node can no longer tell whether it is current. Sessions lose their open transactions and wait for the next term.
 //!
-//! Whoever leads takes part once in a term: what was done in its name may still come to be decided until the next one begins, and a node that began again
-//! in the same would undo it.
+//! The coordinator joins each term only once. Its earlier operations may still be decided until the next term begins,
+//! and restarting within the same term would undo them.
 //!
-//! Invariant: no statement is taken in a term before this node has applied all that was decided in earlier ones.
+//! Invariant: a node accepts no statement in a term before it has applied everything that was decided in earlier terms.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -41,19 +42,19 @@ use super::surroundings::Surroundings;
 use crate::config::ServeConfig;
 use crate::wiring;
 
-/// Before a term that could not begin is tried again.
+/// The delay before retrying to begin a term.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a node that was taken in may take to get its site.
+/// The timeout for a newly added node to get its site.
 const SETTLES: Duration = Duration::from_secs(30);
 
-/// What sessions are opened at, and whose transactions they get there.
+/// The current node handle, and the database on which sessions are opened.
 type Sessions = (Arc<Current>, Arc<dyn Database>);
 
-/// How long a node may take to leave in order.
+/// The timeout for leaving a term gracefully.
 const FAREWELL: Duration = Duration::from_secs(3);
 
-/// What all terms of this node have in common.
+/// The state of this node that is shared by all terms.
 pub struct Terms {
     pub(super) config: ServeConfig,
     pub(super) me: NodeId,
@@ -67,39 +68,40 @@ pub struct Terms {
     pub(super) members: Arc<Members>,
     pub(super) coordination: Arc<Coordination>,
     pub(super) timestamps: Arc<ClusterTimestamps>,
-    /// This node's embedded sites, as others use them.
+    /// The server for this node's embedded sites.
     pub(super) sites: Arc<SiteServer>,
-    /// The replica groups that it drives, and how others use them.
+    /// The replica groups that this node drives, and their server.
     pub(super) groups: Arc<super::groups::Groups>,
     pub(super) group_sites: Arc<SiteServer>,
-    /// What sessions are opened at, since the first term.
+    /// The database for sessions. Set from the first term on.
     pub(super) sessions: Mutex<Option<Sessions>>,
     pub(super) services: Services,
-    /// When this node began to hear from others.
+    /// The time at which this node started receiving heartbeats.
     pub(super) since: Instant,
-    /// This process is about to end.
+    /// True if the process is shutting down.
     pub(super) is_ending: AtomicBool,
 }
 
-/// What clients are told while nobody coordinates.
+/// Returns the error for clients while the cluster has no coordinator.
 pub fn vacant() -> Unavailable {
-    let error = Error::new(ErrorKind::CannotConnectNow, "no node coordinates the cluster at the moment");
-    Unavailable::ForNow(error.hint("It takes a majority of the nodes. GET /status at a node's HTTP port shows who is there. A node that was removed begins anew with an empty data directory."))
+    let error = Error::new(ErrorKind::CannotConnectNow, "the cluster currently has no coordinator");
+    Unavailable::ForNow(error.hint(
+        "Electing one requires a majority of the nodes. GET /status on a node's HTTP port shows which are \
+alive. A node that was removed must be restarted with an empty data directory.",
+    ))
 }
 
-/// What clients are told by a node that was removed and still runs.
+/// Returns the error for clients of a node that was removed but is still running.
 pub fn removed() -> Unavailable {
-    // Drivers that know several nodes go on to the next one for that code.
-    let error = Error::new(ErrorKind::CannotConnectNow, "this node does not belong to the cluster any more");
+    // This SQLSTATE makes drivers with several hosts try the next one.
+    let error = Error::new(ErrorKind::CannotConnectNow, "this node is no longer a member of the cluster");
     Unavailable::ForLong(
-        error.hint(
-            "It was removed. Connect to another node. To have it join again, start it with an empty data directory.",
-        ),
+        error.hint("Connect to another node. To add this node again, restart it with an empty data directory."),
     )
 }
 
 impl Terms {
-    /// Takes part in one term after the other, and has clients served in them, until it is aborted.
+    /// Joins successive terms and serves clients in them, until the task is aborted.
     pub async fn run(self: Arc<Self>, place: &watch::Sender<Availability>) {
         let mut role = self.coordination.role();
         loop {
@@ -116,7 +118,7 @@ impl Terms {
         }
     }
 
-    /// Takes part in a term until it is over, here or altogether.
+    /// Takes part in a term until it ends, either on this node or in the whole cluster.
     async fn take_part(
         self: &Arc<Self>,
         epoch: u64,
@@ -128,7 +130,7 @@ impl Terms {
         let is_over = |role: &Role| match *role {
             Role::Coordinator { epoch: now } => now != epoch || lead != me,
             Role::Follows { epoch: now, .. } => now != epoch || lead == me,
-            // Whoever follows is told by the one that leads.
+            // A follower is notified of the end by the coordinator.
             Role::Vacant => lead == me,
         };
         let watched = role.clone();
@@ -140,17 +142,17 @@ impl Terms {
         };
         let serve = async {
             recovery::finish(self, &begun.node).await;
-            tracing::info!(epoch, %lead, "this node runs transactions");
+            tracing::info!(epoch, %lead, "joined the term; this node now runs transactions");
             place.send_modify(|now| *now = Ok(begun.database.clone()));
             std::future::pending().await
         };
         tokio::select! {
             () = serve => {}
-            // An error means that this process ends.
+            // An error means that the process is shutting down.
             _ = role.wait_for(is_over) => {}
             () = begun.node.lost() => if lead == me { self.coordination.has_broken_off(epoch) },
         }
-        tracing::info!(epoch, "this node's part in the term is over");
+        tracing::info!(epoch, "left the term");
         place.send_modify(|now| *now = Err(vacant()));
         self.services.transactions.clear();
         begun.node.abandon();
@@ -159,12 +161,12 @@ impl Terms {
         }
     }
 
-    /// Whether this process has not taken part in any term. It cannot go on by itself then.
+    /// Returns true if this process has not joined any term yet, in which case it cannot enter minority mode.
     pub(super) fn is_new(&self) -> bool {
         self.sessions.lock().is_none()
     }
 
-    /// Begins a term; tries again until that works.
+    /// Begins a term, retrying until it succeeds.
     async fn begin(self: &Arc<Self>, epoch: u64, lead: NodeId) -> Begun {
         let mut told = None;
         loop {
@@ -172,7 +174,7 @@ impl Terms {
                 Ok(begun) => return begun,
                 Err(error) if told.as_ref() == Some(&error.kind()) => {}
                 Err(error) => {
-                    tracing::info!(epoch, %lead, %error, "this node cannot take part in the term yet");
+                    tracing::info!(epoch, %lead, %error, "could not join the term; retrying");
                     told = Some(error.kind());
                 }
             }
@@ -194,17 +196,17 @@ impl Terms {
 }
 
 impl Terms {
-    /// Ends this node's part in the term in order, when no session is left: the others need not find out that it is gone. Where too few others are left to
-    /// agree on anything, that is not waited for.
+    /// Leaves the term gracefully once no session remains, so that the other nodes need not detect a failure. Gives up
+    /// after a timeout, for example if there is no majority.
     pub async fn leave(&self) {
         let Some(node) = self.sessions.lock().as_ref().map(|(current, _)| current.node()) else { return };
         let closed = tokio::time::timeout(FAREWELL, node.close()).await;
         if !matches!(closed, Ok(Ok(()))) {
-            tracing::debug!("this node has left without settling its state; nothing that was acknowledged is lost");
+            tracing::debug!("could not leave the term cleanly; no acknowledged commit is lost");
         }
     }
 
-    /// Gives up what this node still tries in the last term, and stops its leaderless replication.
+    /// Abandons this node's remaining work in the last term, and stops its leaderless replication.
     pub fn abandon(&self) {
         self.replicator.stop();
         if let Some((current, _)) = &*self.sessions.lock() {
@@ -212,7 +214,7 @@ impl Terms {
         }
     }
 
-    /// The database that sessions are opened at: one for all terms.
+    /// Makes `node` current and returns the database for sessions, which is shared by all terms.
     pub(super) fn database(&self, node: &Arc<Node>) -> Arc<dyn Database> {
         let mut sessions = self.sessions.lock();
         if let Some((current, database)) = &*sessions {
@@ -227,16 +229,16 @@ impl Terms {
     }
 }
 
-/// A term that has begun.
+/// A term that this node has joined.
 struct Begun {
     node: Arc<Node>,
     database: Arc<dyn Database>,
-    /// At the node that leads.
+    /// The maintenance task, on the coordinator only.
     upkeep: Option<tokio::task::JoinHandle<()>>,
 }
 
-/// What the node that leads sees to by itself: that every member has an embedded site. A member that has only just joined
-/// serves its sites once it has been heard.
+/// The coordinator's maintenance task, which ensures that every member has an embedded site. A new member gets its site
+/// once it is seen to be alive.
 async fn upkeep(terms: Arc<Terms>, node: Arc<Node>) {
     let (mut changes, mut views) = (terms.consensus.changes(), terms.members.changes());
     loop {
@@ -245,7 +247,7 @@ async fn upkeep(terms: Arc<Terms>, node: Arc<Node>) {
         let mut done = true;
         for member in voters.into_iter().filter(|member| terms.members.is_alive(*member)) {
             if let Err(error) = give_site(&node, member).await {
-                tracing::warn!(node = %member, %error, "a member of the cluster has no site yet");
+                tracing::warn!(node = %member, %error, "could not create a site for a cluster member");
                 done = false;
             }
         }
@@ -261,7 +263,7 @@ fn has_site(node: &Node, member: NodeId) -> bool {
     node.catalog().sites.values().any(|site| site.node() == Some(member))
 }
 
-/// Makes an embedded site at a member that has none.
+/// Creates an embedded site on a member that has none.
 async fn give_site(node: &Arc<Node>, member: NodeId) -> Result<()> {
     if has_site(node, member) {
         return Ok(());
@@ -274,7 +276,7 @@ async fn give_site(node: &Arc<Node>, member: NodeId) -> Result<()> {
 }
 
 impl Terms {
-    /// Has a node that waits for a cluster become a member of this one, and returns when it has a site, in whichever term that is.
+    /// Adds a spare node to the cluster. Returns once it has a site, even if the term changes in the meantime.
     pub(super) async fn take_in(&self, address: &str) -> Result<()> {
         let member = self.consensus.invite(address).await?;
         let is_settled = || self.sessions.lock().as_ref().is_some_and(|(current, _)| has_site(&current.node(), member));
@@ -283,9 +285,9 @@ impl Terms {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        let late = || Error::new(ErrorKind::SiteUnavailable, format!("node {member} has joined, and has no site yet"));
+        let late = || Error::new(ErrorKind::SiteUnavailable, format!("node {member} has joined but has no site yet"));
         tokio::time::timeout(SETTLES, settled)
             .await
-            .map_err(|_| late().hint("It gets one when another node has heard that it is alive."))
+            .map_err(|_| late().hint("The site is created once the coordinator receives a heartbeat from the node."))
     }
 }

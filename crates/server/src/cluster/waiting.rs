@@ -1,4 +1,4 @@
-//! What a node tells its clients and its log while it is not yet a member of a cluster.
+//! The reasons that a node reports to clients and to its log while it is not yet a cluster member.
 //!
 //! Invariant: each reason names the next step and is logged once. Clients see it before they have authenticated, so it
 //! contains no address of another node.
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use super::missing::named;
 use super::term::vacant;
 
-/// How often the reason is brought up to date.
+/// The interval between updates of the reason.
 const EXPLAIN_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Awaits `work`. From the time `from` on, clients are rejected with the current `reason`.
@@ -46,7 +46,7 @@ pub(super) async fn explain_while<T>(
     done
 }
 
-/// The reason of a node that has found no cluster through its join list.
+/// Returns the reason for a node that has found no cluster through its join list.
 pub(super) fn for_cluster(me: NodeId, marks: &Marks) -> Error {
     if marks.caller().is_some() {
         return for_admission(me, marks);
@@ -59,7 +59,7 @@ pub(super) fn for_cluster(me: NodeId, marks: &Marks) -> Error {
         )
 }
 
-/// The reason of a node that knows its cluster, but has no vote in it yet.
+/// Returns the reason for a node that has found its cluster but is not a voter yet.
 pub(super) fn for_admission(me: NodeId, marks: &Marks) -> Error {
     let voters = marks.rejoins().or_else(|| marks.caller()).map(|former| former.roster.voters).unwrap_or_default();
     let others: Vec<NodeId> = voters.into_iter().filter(|node| *node != me).collect();
@@ -68,19 +68,19 @@ pub(super) fn for_admission(me: NodeId, marks: &Marks) -> Error {
         .hint(format!("Start {}, or check the network between the nodes.", named(&others)))
 }
 
-/// The reason of a member that advertises another address than the cluster has recorded.
+/// Returns the reason for a member whose advertised address differs from the recorded one.
 pub(super) fn for_new_address() -> Error {
     Error::new(ErrorKind::CannotConnectNow, "this node is waiting for its cluster to record its new address")
-        .detail("That takes a majority of the nodes at the addresses that the cluster has recorded.")
+        .detail("This requires a majority of the nodes to be reachable at their recorded addresses.")
         .hint(
             "Start the other nodes, and change the advertised address of one node at a time. With a host name in \
              --cluster-advertise, IP addresses can change freely.",
         )
 }
 
-/// The reason of a spare node that advertises `address`.
+/// Returns the reason for a spare node that advertises `address`.
 pub(super) fn for_invitation(address: &str) -> Error {
     Error::new(ErrorKind::CannotConnectNow, "this node is waiting for a cluster to add it")
-        .detail("It was started with --spare.")
+        .detail("The node was started with --spare.")
         .hint(format!("Run ADD NODE '{address}' on a node of the cluster."))
 }

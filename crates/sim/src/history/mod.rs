@@ -1,3 +1,3 @@
-//! Checks of what clients saw, told as it happens: each speaks up at the first thing that must not be.
+//! Online checkers for the histories that clients observe. Each reports the first violation as it occurs.
 
 pub mod timestamps;

@@ -1,59 +1,60 @@
-//! The promises of a timestamp service: no timestamp twice, and real-time order.
+//! Checks the guarantees of a timestamp service: uniqueness and real-time order.
 //!
-//! If one request has been answered before another one was made, its timestamp is the lower one. For this it is enough to remember the highest
-//! answer so far when a request is made: its own has to be higher. A request that was never answered, because its node died, promises nothing.
+//! If one request completes before another starts, it must have the lower timestamp. To check this, it is enough to
+//! record the highest issued timestamp when a request starts, and to require a higher result. A request that never
+//! completes, because its node crashed, imposes no constraint.
 
 use atoll_model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All requests and answers of one world, in the order of its time.
+/// The history of timestamp requests and responses in one simulation.
 #[derive(Debug, Default)]
 pub struct Timestamps {
-    /// By request: the highest timestamp that had been given when it was made.
+    /// For each open request, the highest timestamp that had been issued when it started.
     open: BTreeMap<u64, Timestamp>,
     given: BTreeSet<Timestamp>,
 }
 
-/// What must not be.
+/// A violation of the timestamp guarantees.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Violation {
-    /// An answer out of real-time order.
-    #[error("request {request} was answered {timestamp}, but {earlier} had been given before it was made")]
+    /// A timestamp violates real-time order.
+    #[error("request {request} got timestamp {timestamp}, but {earlier} was issued before it started")]
     Order {
-        /// Whose answer.
+        /// The request.
         request: u64,
-        /// The answer.
+        /// The timestamp that it got.
         timestamp: Timestamp,
-        /// Another one's, complete before.
+        /// A higher timestamp that was issued before the request started.
         earlier: Timestamp,
     },
-    /// The same answer to two requests.
-    #[error("request {request} was answered {timestamp}, which had been given already")]
+    /// Two requests got the same timestamp.
+    #[error("request {request} got timestamp {timestamp}, which was issued before")]
     Duplicate {
-        /// The second of them.
+        /// The second request.
         request: u64,
-        /// The answer to both.
+        /// The duplicate timestamp.
         timestamp: Timestamp,
     },
-    /// An answer to nobody.
-    #[error("request {request} was answered, but was not open")]
+    /// A response matches no open request.
+    #[error("response to request {request}, which is not open")]
     Unasked {
-        /// What was answered.
+        /// The request that the response refers to.
         request: u64,
     },
 }
 
 impl Timestamps {
-    /// A request is made.
+    /// Records the start of a request.
     pub fn asked(&mut self, request: u64) {
         let highest = self.given.last().copied().unwrap_or(Timestamp(0));
         self.open.insert(request, highest);
     }
 
-    /// It is answered.
+    /// Records the response to a request.
     ///
     /// # Errors
-    /// The answer breaks a promise.
+    /// Fails if the response violates a guarantee.
     pub fn answered(&mut self, request: u64, timestamp: Timestamp) -> Result<(), Violation> {
         let Some(earlier) = self.open.remove(&request) else { return Err(Violation::Unasked { request }) };
         if !self.given.insert(timestamp) {
@@ -65,20 +66,20 @@ impl Timestamps {
         Ok(())
     }
 
-    /// It has failed, or nobody is there any more to hear the answer.
+    /// Records that a request failed or that its node crashed.
     ///
     /// # Errors
-    /// It was not open.
+    /// Fails if the request is not open.
     pub fn failed(&mut self, request: u64) -> Result<(), Violation> {
         self.open.remove(&request).map(|_| ()).ok_or(Violation::Unasked { request })
     }
 
-    /// Requests that have no answer.
+    /// Returns the requests that have no response yet.
     pub fn open(&self) -> impl Iterator<Item = u64> {
         self.open.keys().copied()
     }
 
-    /// How many timestamps were given.
+    /// Returns the number of issued timestamps.
     pub fn given(&self) -> usize {
         self.given.len()
     }

@@ -1,4 +1,4 @@
-//! Services that are broken on purpose: each must be found out, or the check is worth nothing.
+//! Deliberately broken timestamp services. The history checker must detect each of them.
 
 use crate::run;
 use atoll_model::{NodeId, Result, Timestamp};
@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-/// Seeds until one must have failed.
+/// Maximum number of seeds until a bug must be detected.
 const SEEDS: u64 = 300;
 
-/// Runs seeds until one fails, and says how.
+/// Runs seeds until one fails, and returns its error message.
 fn found<P>() -> Option<String>
 where
     P: Process<Settings = Settings, Command = Ask, Report = Report>,
@@ -22,13 +22,13 @@ where
         .find_map(|seed| run::drawn::<P>(Run { seed, trace: Trace::Off }).err().map(|e| format!("seed {seed}: {e}")))
 }
 
-/// Whether what was found is that an answer broke a promise.
+/// Returns true if the error is a violation of uniqueness or real-time order.
 fn breaks_a_promise(wrong: Option<String>) -> bool {
     println!("{wrong:?}");
-    wrong.is_some_and(|wrong| wrong.contains("had been given"))
+    wrong.is_some_and(|wrong| wrong.contains("was issued before"))
 }
 
-/// A process that is a [`Node`] but for what it does to events and effects.
+/// Defines a process that wraps a [`Node`] and alters its startup or its effects.
 macro_rules! node_but {
     ($(#[$doc:meta])* $name:ident, start: $start:expr, effects: $effects:expr) => {
         $(#[$doc])*
@@ -61,12 +61,12 @@ macro_rules! node_but {
 
 type Effects = Vec<EffectOf<Node>>;
 
-/// All effects as they are.
+/// Passes the effects through unchanged.
 fn untouched(_: &mut Node, _: Time, effects: Effects) -> Effects {
     effects
 }
 
-/// A sync is over before it has begun, and makes nothing durable.
+/// Reports each sync as complete without executing it.
 fn unsynced(node: &mut Node, now: Time, effects: Effects) -> Effects {
     let mut out = vec![];
     for effect in effects {
@@ -81,7 +81,7 @@ fn unsynced(node: &mut Node, now: Time, effects: Effects) -> Effects {
     out
 }
 
-/// Replies do not wait for the disk: the sync is asked for, and taken as done at once.
+/// Requests each sync but reports it as complete immediately, so replies do not wait for the disk.
 fn impatient(node: &mut Node, now: Time, effects: Effects) -> Effects {
     let mut out = vec![];
     for effect in effects {
@@ -96,7 +96,7 @@ fn impatient(node: &mut Node, now: Time, effects: Effects) -> Effects {
     out
 }
 
-/// The values of some requests are those of the one before.
+/// Rounds replies down, so that some requests get the same values as the previous one.
 fn repeating(_: &mut Node, _: Time, mut effects: Effects) -> Effects {
     for effect in &mut effects {
         if let Effect::Send(_, Message::Reply(reply)) = effect {
@@ -115,33 +115,33 @@ fn first_run(boot: Boot<'_, Settings>) -> (Node, Effects) {
 }
 
 node_but!(
-    /// The server forgets to sync its limit.
+    /// A server that never syncs its limit.
     Unsynced, start: Node::start, effects: unsynced
 );
 node_but!(
-    /// The server syncs its limit, but does not wait.
-    Impatient, start: Node::start, effects: impatient
+    /// A server that syncs its limit but does not wait for the sync.
+    RepliesBeforeSync, start: Node::start, effects: impatient
 );
 node_but!(
-    /// The server forgets its limit in a crash.
-    Amnesiac, start: amnesiac, effects: untouched
+    /// A server that loses its limit in a crash.
+    LosesLimit, start: amnesiac, effects: untouched
 );
 node_but!(
-    /// The client counts its sessions from the beginning after a crash, so that late replies count in new ones.
-    Forgetful, start: first_run, effects: untouched
+    /// A client that reuses session IDs after a crash, so that late replies count in new sessions.
+    ReusesSessionIds, start: first_run, effects: untouched
 );
 node_but!(
-    /// The server gives out the same values to several sessions.
+    /// A server that issues the same values to several sessions.
     Repeating, start: Node::start, effects: repeating
 );
 node_but!(
-    /// Nothing is broken.
+    /// A correct implementation.
     Sound, start: Node::start, effects: untouched
 );
 
-/// A client that takes the largest of the first `NEEDS` replies, and looks no further.
+/// A client that uses the largest of the first `NEEDS` replies, without advancing the other servers.
 struct Hasty<const NEEDS: usize> {
-    /// For its server.
+    /// The wrapped node, which runs the server.
     node: Node,
     run: Incarnation,
     settings: Settings,
@@ -198,10 +198,11 @@ impl<const NEEDS: usize> Hasty<NEEDS> {
     }
 }
 
-/// Values that a session draws beyond those of its waiters.
+/// The number of extra values that each session reserves.
 const SPARE: u16 = 8;
 
-/// Sessions draw spare values, all in order; `LATE`, they are given to waiters that come while the session is under way.
+/// A client whose sessions reserve extra values, which is harmless. If `LATE` is true, it gives them to waiters that
+/// arrive during the session.
 struct Sharing<const LATE: bool> {
     node: Node,
     servers: u64,
@@ -250,7 +251,7 @@ impl<const LATE: bool> Process for Sharing<LATE> {
 }
 
 impl<const LATE: bool> Sharing<LATE> {
-    /// Those that have joined get the values below the first one's, which are the session's own as well.
+    /// Gives the late waiters the extra values, which are just below the first waiter's.
     fn share(&mut self, answer: &Result<Timestamp>) -> Vec<EffectOf<Self>> {
         self.first = None;
         let below = |nth: u64| answer.clone().map(|timestamp| Timestamp(timestamp.0 - nth * self.servers));
@@ -264,7 +265,7 @@ fn a_service_that_is_not_broken_is_not_found_out() {
     let wrong = (0..5).find_map(|seed| run::drawn::<Sound>(Run { seed, trace: Trace::Off }).err());
     assert_eq!(wrong, None);
     let wrong = (0..5).find_map(|seed| run::drawn::<Sharing<false>>(Run { seed, trace: Trace::Off }).err());
-    assert_eq!(wrong, None, "spare values do no harm");
+    assert_eq!(wrong, None, "extra values should be harmless");
 }
 
 #[test]
@@ -279,21 +280,21 @@ fn a_server_that_forgets_to_sync_its_limit_is_found_out() {
 
 #[test]
 fn a_server_that_does_not_wait_for_its_limit_is_found_out() {
-    // The limit that it should have waited for must be needed at once, and late.
+    // Use a tiny lease and slow syncs, so that the new limit is needed immediately and becomes durable late.
     let often = Often { every: Duration::from_millis(20), least: Duration::ZERO, most: Duration::from_millis(20) };
     let sync_slowest = Duration::from_millis(40);
     let faults = Faults { crashes: Some(often), sync_fastest: sync_slowest, sync_slowest, ..Faults::none() };
     let wrong = (0..SEEDS).find_map(|seed| {
         let mut settings = run::settings(&mut Rng::new(seed ^ run::DRAWN));
         settings.iter_mut().for_each(|settings| settings.serving.lease = 2);
-        run::trouble::<Impatient>(Run { seed, trace: Trace::Off }, faults, settings).err()
+        run::trouble::<RepliesBeforeSync>(Run { seed, trace: Trace::Off }, faults, settings).err()
     });
     assert!(breaks_a_promise(wrong));
 }
 
 #[test]
 fn a_server_without_memory_is_found_out() {
-    assert!(breaks_a_promise(found::<Amnesiac>()));
+    assert!(breaks_a_promise(found::<LosesLimit>()));
 }
 
 #[test]
@@ -303,7 +304,7 @@ fn a_server_that_gives_out_values_twice_is_found_out() {
 
 #[test]
 fn a_client_that_counts_sessions_anew_after_a_crash_is_found_out() {
-    assert!(breaks_a_promise(found::<Forgetful>()));
+    assert!(breaks_a_promise(found::<ReusesSessionIds>()));
 }
 
 #[test]

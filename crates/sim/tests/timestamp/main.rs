@@ -1,7 +1,8 @@
-//! Timestamps ([`atoll_protocol::timestamp`]) in the world: three servers, which are clients as well, and two more clients.
+//! Simulation tests for [`atoll_protocol::timestamp`], with three nodes that are both servers and clients, and two
+//! further clients.
 //!
-//! `ATOLL_SIM_SEED=N` replays a run and tells what happens in it; `ATOLL_SIM_SECONDS` says for how long each test
-//! explores, at least (10).
+//! `ATOLL_SIM_SEED=N` replays and traces one run. `ATOLL_SIM_SECONDS` sets the minimum duration of each test (default
+//! 10).
 
 mod broken;
 mod run;
@@ -13,10 +14,10 @@ use atoll_sim::{Campaign, Counts, Faults, Moment, Rng, Run, Trace, Weather, expl
 use run::{Service, settings};
 use std::time::Duration;
 
-/// What a run of a service has come to.
+/// Statistics of one or more runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Total {
-    /// Sessions that ended, at least.
+    /// A lower bound on the number of completed sessions.
     sessions: usize,
     timestamps: usize,
     failed: usize,
@@ -31,7 +32,7 @@ impl std::ops::AddAssign for Total {
         self.timestamps += other.timestamps;
         self.failed += other.failed;
         self.counts += other.counts;
-        // Many runs together have none.
+        // A fingerprint is meaningful only for a single run.
         self.fingerprint = None;
     }
 }
@@ -41,7 +42,8 @@ fn campaign(test: &'static str) -> Campaign<'static> {
     Campaign { package: "atoll-sim", target: "--test timestamp", test, regressions, seconds: 10 }
 }
 
-/// Trouble of all kinds while timestamps are drawn; then health, in which all requests that are open end, and new ones succeed.
+/// Requests timestamps under all kinds of faults. After healing, all open requests must complete and new ones must
+/// succeed.
 #[test]
 fn timestamps_are_unique_and_in_real_time_order_through_all_faults() -> Result<(), String> {
     let name = "timestamps_are_unique_and_in_real_time_order_through_all_faults";
@@ -49,12 +51,12 @@ fn timestamps_are_unique_and_in_real_time_order_through_all_faults() -> Result<(
     let total = explored.total;
     let Counts { lost, crashes, pauses, cuts, failed_syncs, .. } = total.counts;
     let all = [lost, crashes, pauses, cuts, failed_syncs];
-    // Exploring says nothing if hardly anything happens.
+    // The test is meaningless if too few faults were injected.
     assert!(explored.is_replay || all.iter().all(|count| *count >= 100), "{total:?}");
     Ok(())
 }
 
-/// One server, which needs no other node, and five, of which two may be away.
+/// Covers a single server, which needs no other node, and five servers, of which two may be down.
 #[test]
 fn any_odd_number_of_servers() -> Result<(), String> {
     for (number, seed) in [1, 5].into_iter().flat_map(|number| (0..20).map(move |seed| (number, seed))) {
@@ -68,13 +70,14 @@ fn any_odd_number_of_servers() -> Result<(), String> {
     Ok(())
 }
 
-/// Each server in turn is down for some seconds, and no client is without timestamps for a second.
+/// Takes each server down in turn for a few seconds. Every client must keep getting timestamps in every second.
 #[test]
 fn one_server_of_three_may_be_down() -> Result<(), String> {
     let run = |Run { seed, trace }: Run| {
         let mut rng = Rng::new(seed ^ run::DRAWN);
         let mut settings = settings(&mut rng);
-        // A server with room for one reply drops what others ask meanwhile, and who gives 50 ms does not ask a second time.
+        // A server with room for only one reply drops concurrent requests, and a client with a 50 ms timeout does not
+        // retry in time.
         settings.iter_mut().for_each(|settings| settings.serving.waiting = server::Options::default().waiting);
         let mut service = Service::<Node>::new(seed, Faults::none(), settings, trace);
         let (clients, mut down) = ([NodeId(3), NodeId(4)], NodeId(rng.below(3) as u16));
@@ -99,13 +102,13 @@ fn one_server_of_three_may_be_down() -> Result<(), String> {
     };
     let explored = explore(campaign("one_server_of_three_may_be_down"), |_| true, run)?;
     let total = explored.total;
-    // Who waits for a server when it crashes, and gives 50 ms only, may run out of time.
+    // A request with a 50 ms timeout may fail if a server crashes while it waits.
     assert!(explored.is_replay || total.failed * 1000 < total.timestamps, "{total:?}");
     assert!(total.counts.crashes > 0, "{total:?}");
     Ok(())
 }
 
-/// Messages that are lost cost time, and no request fails: not even if one server is down, so that each of the others has to be heard.
+/// Lost messages delay requests but never fail them, even if one server is down so that both others must respond.
 #[test]
 fn lost_messages_are_made_good() -> Result<(), String> {
     let weather = Weather { loss: 200, copies: 100, ..Weather::fair() };
@@ -121,7 +124,7 @@ fn lost_messages_are_made_good() -> Result<(), String> {
     Ok(())
 }
 
-/// In a network without faults half of all requests are answered within 1.2 round trips.
+/// Without faults, the median latency is at most 1.2 round trips.
 #[test]
 fn a_timestamp_takes_one_round_trip() -> Result<(), String> {
     let weather = Weather::fair();
@@ -132,14 +135,14 @@ fn a_timestamp_takes_one_round_trip() -> Result<(), String> {
     let mut waits = service.waits().to_vec();
     waits.sort_unstable();
     let (half, most) = (waits[waits.len() / 2], waits[waits.len() * 99 / 100]);
-    println!("{} timestamps, a round trip being {round_trip:?}: p50 {half:?}, p99 {most:?}", waits.len());
+    println!("{} timestamps, round trip {round_trip:?}: p50 {half:?}, p99 {most:?}", waits.len());
     assert!(waits.len() > 1000);
     assert!(half <= round_trip.mul_f64(1.2), "p50 is {half:?}");
-    assert!(half > Duration::from_micros(450), "no answer from another node can have come within {half:?}");
+    assert!(half > Duration::from_micros(450), "p50 of {half:?} is less than the minimum network delay");
     Ok(())
 }
 
-/// A seed is a run: in the same world twice the same happens, to the last message.
+/// Two runs with the same seed produce identical traces.
 #[test]
 fn a_seed_is_a_run() -> Result<(), String> {
     for seed in 0..5 {

@@ -1,4 +1,4 @@
-//! A timestamp service in a world, with clients that ask and a check of every answer.
+//! A simulated timestamp service, with a client workload and a check of every response.
 
 use crate::Total;
 use atoll_model::{NodeId, Timestamp};
@@ -11,17 +11,17 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-/// Servers, if nothing else is said.
+/// The default number of servers.
 const SERVERS: u8 = 3;
 pub(crate) const NODES: u8 = 5;
-/// The virtual time in which things go wrong.
+/// The end of the fault injection phase.
 const TROUBLED: Moment = Moment(5_000_000);
-/// What a run draws for itself does not come from the numbers that its world draws.
+/// XORed with the seed, so that a run's configuration does not use the same random numbers as its simulation.
 pub(crate) const DRAWN: u64 = 0x5eed;
-/// Longer than any pause, delay or time-out.
+/// The time allowed for recovery, which exceeds every pause, delay and timeout.
 const REST: Duration = Duration::from_secs(20);
 
-/// Nodes that draw timestamps.
+/// A simulated cluster and the history of its timestamp requests.
 pub(crate) struct Service<P: Process> {
     pub(crate) world: World<P>,
     history: Timestamps,
@@ -34,7 +34,7 @@ pub(crate) struct Service<P: Process> {
 }
 
 impl<P: Process<Settings = Settings, Command = Ask, Report = Report>> Service<P> {
-    /// The servers are the first of the nodes.
+    /// Creates the cluster. The first nodes are the servers.
     pub(crate) fn new(seed: u64, faults: Faults, settings: Vec<Settings>, trace: Trace) -> Service<P> {
         let settings = settings.into_iter().zip(0..).map(|(settings, node)| Settings {
             server: settings.servers.ids().find(|id| *id == ServerId(node)),
@@ -52,7 +52,7 @@ impl<P: Process<Settings = Settings, Command = Ask, Report = Report>> Service<P>
         }
     }
 
-    /// Asks at all nodes until then, one by one or some together.
+    /// Issues requests at random nodes until `end`, singly or in bursts.
     pub(crate) fn ask_until(&mut self, end: Moment) -> Result<(), String> {
         while self.world.now() < end {
             let pause = Duration::from_micros(self.world.rng().between(0, 5000));
@@ -69,14 +69,14 @@ impl<P: Process<Settings = Settings, Command = Ask, Report = Report>> Service<P>
         self.world.command(node, Ask(WaiterId(self.asked)));
     }
 
-    /// Lets time pass, and looks at every answer.
+    /// Runs the simulation until `end` and checks every response.
     pub(crate) fn live_until(&mut self, end: Moment) -> Result<(), String> {
         while self.world.step(end) {
             let before = self.history.given();
             while let Some(news) = self.world.news() {
                 self.hear(news).map_err(|e| format!("at {}: {e}", self.world.now()))?;
             }
-            // Whatever is answered in one step, one session at least has ended in it.
+            // If any timestamp was issued in this step, at least one session completed.
             self.sessions += usize::from(self.history.given() > before);
         }
         Ok(())
@@ -118,17 +118,17 @@ impl<P: Process<Settings = Settings, Command = Ask, Report = Report>> Service<P>
         Ok(())
     }
 
-    /// How many requests have no answer yet.
+    /// Returns the number of requests without a response.
     pub(crate) fn open(&self) -> usize {
         self.history.open().count()
     }
 
-    /// How many timestamps somebody at this node got so far.
+    /// Returns the number of timestamps issued at a node so far.
     pub(crate) fn given_at(&self, node: NodeId) -> usize {
         self.given.get(&node).copied().unwrap_or_default()
     }
 
-    /// How long those that got one have waited.
+    /// Returns the latencies of the successful requests.
     pub(crate) fn waits(&self) -> &[Duration] {
         &self.waits
     }
@@ -144,7 +144,7 @@ impl<P: Process<Settings = Settings, Command = Ask, Report = Report>> Service<P>
     }
 }
 
-/// A run with what its seed draws.
+/// Runs one simulation with faults and settings generated from its seed.
 pub(crate) fn drawn<P>(run: Run) -> Result<Total, String>
 where
     P: Process<Settings = Settings, Command = Ask, Report = Report>,
@@ -154,7 +154,7 @@ where
     trouble::<P>(run, faults, settings(&mut rng))
 }
 
-/// A run in trouble, and then in health.
+/// Runs one simulation with faults, then heals the cluster and checks that it recovers.
 pub(crate) fn trouble<P>(Run { seed, trace }: Run, faults: Faults, settings: Vec<Settings>) -> Result<Total, String>
 where
     P: Process<Settings = Settings, Command = Ask, Report = Report>,
@@ -167,32 +167,33 @@ where
     service.live_until(rested)?;
     let open: Vec<u64> = service.history.open().collect();
     if !open.is_empty() {
-        return Err(format!("{open:?} have no answer, {REST:?} after all was well"));
+        return Err(format!("{open:?} have no response {REST:?} after healing"));
     }
-    // One at a time, as a lease may be one value, a server's queue one reply, and a time-out shorter than a few syncs.
+    // Request one timestamp at a time, because the lease may be one value, a server's queue one reply, and the timeout
+    // shorter than a few syncs.
     for node in (0..u16::from(NODES)).map(NodeId) {
         let given = service.given_at(node);
         service.ask(node);
         service.live_until(service.world.now() + Duration::from_secs(1))?;
         if service.given_at(node) != given + 1 {
-            return Err(format!("no timestamp at {node}, though all was well"));
+            return Err(format!("could not get a timestamp at {node} after healing"));
         }
     }
     Ok(service.total())
 }
 
-/// Settings as they come.
+/// Returns the default settings.
 pub(crate) fn default_settings() -> Settings {
     Settings {
         // The number is odd.
-        servers: Servers::new(SERVERS).expect("an odd number"),
+        servers: Servers::new(SERVERS).expect("the server count is odd"),
         server: None,
         client: client::Options::default(),
         serving: server::Options::default(),
     }
 }
 
-/// Settings that bring out what hardly ever happens with those that are usual: leases run out, many wait for one session.
+/// Returns random settings that provoke rare cases, such as exhausted leases and many waiters in one session.
 pub(crate) fn settings(rng: &mut Rng) -> Vec<Settings> {
     let retry = Backoff { first: Duration::from_millis(20), most: Duration::from_millis(500) };
     let settings = Settings {

@@ -1,16 +1,19 @@
-//! Large loads: sorted writes of new keys go straight into tables of the tree, past journal and memtable, which about halves
-//! their cost.
+//! Bulk loads. Sorted writes of new keys are ingested directly as SSTables, bypassing the journal and memtable, which
+//! roughly halves their cost.
 //!
-//! A table becomes visible to the tree per site, so a load over several sites takes a protocol to be atomic:
+//! SSTables become visible per site, so a load that spans several sites needs a protocol to be atomic:
 //!
-//! 1. A note of the load (its timestamp; per site its first and last key) is written to the journal and synced.
-//! 2. The tables are written, synced and added to each site's tree, ranges of keys side by side. No snapshot is published meanwhile,
-//!    so nobody sees them.
-//! 3. One batch removes the note, carries all other writes of the transaction, and is synced: **this is the commit**.
+//! 1. An intent record with the load's timestamp and its first and last key on each site is written to the journal and
+//!    synced.
+//! 2. The SSTables are written in parallel by key range, synced and added to each site's tree. No snapshot is published
+//!    in the meantime, so no reader sees them.
+//! 3. One synced batch removes the intent record and carries all other writes of the transaction. **This is the commit
+//!    point.**
 //!
-//! After a crash before 3 the note is still there, and opening the store deletes what has the load's timestamp in the noted ranges
-//! ([`recover`], idempotent). Deleting undoes exactly the load, because it put only keys of which no committed version existed
-//! ([`Part::fresh`], [`Part::load`]), under locks or in hidden keys that nobody else could put meanwhile.
+//! After a crash before step 3, the intent record remains. Opening the store then deletes all entries with the load's
+//! timestamp in the recorded ranges ([`recover`], which is idempotent). This exactly undoes the load, because it only
+//! wrote keys without a committed version ([`Part::fresh`], [`Part::load`]), either under locks or as hidden keys that
+//! no other transaction could write.
 
 use super::commit::stamped;
 use super::store::{Shared, keyspace_name};
@@ -20,31 +23,31 @@ use parking_lot::Mutex;
 use std::panic::resume_unwind;
 use std::thread;
 
-/// Deletes in one batch of an undo.
+/// The number of deletes per batch when undoing a load.
 const UNDO_CHUNK: usize = 10_000;
 
 const NOTE: &[u8] = b"bulk:";
 
-/// Whether the map of a part goes into tables of its own.
+/// Returns true if a part's write map should be ingested as SSTables.
 pub(crate) fn is_large_part(shared: &Shared, part: &Part) -> bool {
     part.fresh && part.map.len() >= shared.options.bulk_keys
 }
 
-/// Whether a transaction has such a part, or a load.
+/// Returns true if a transaction has a large part or a load.
 pub(crate) fn is_large(shared: &Shared, writes: &WriteSet) -> bool {
     writes.has_load() || writes.parts().iter().any(|part| is_large_part(shared, part))
 }
 
-/// The large parts of a round.
+/// The parts of a commit round that are ingested as SSTables.
 pub(crate) struct Large<'a> {
-    /// Those whose maps are large.
+    /// The parts with large write maps.
     parts: Vec<(u64, &'a Part)>,
-    /// Those that have loads.
+    /// The parts with loads.
     loads: Vec<(u64, &'a Part)>,
     notes: Vec<Vec<u8>>,
 }
 
-/// Collects a round's large parts and adds the notes of them to a batch.
+/// Collects the bulk parts of a commit round and adds their intent records to `batch`.
 pub(crate) fn begin<'a>(
     shared: &Shared,
     round: impl Iterator<Item = (u64, &'a WriteSet)>,
@@ -67,7 +70,7 @@ pub(crate) fn begin<'a>(
     large
 }
 
-/// Writes the tables, with so many threads at a time, each a load or a range of a map's keys.
+/// Writes the SSTables on `threads` threads. Each unit of work is one load or one key range of a write map.
 pub(crate) fn ingest(large: &Large<'_>, threads: usize) -> fjall::Result<()> {
     let ranges = threads.div_ceil(large.parts.len().max(1));
     let tables = large
@@ -89,7 +92,7 @@ pub(crate) fn ingest(large: &Large<'_>, threads: usize) -> fjall::Result<()> {
         };
         let others: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
         let own = work();
-        // A panic of theirs goes on here, and ends like one of the committer's own.
+        // Propagate a worker's panic so that it is handled like a panic in the committer.
         others.into_iter().map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic))).fold(own, Result::and)
     })
 }
@@ -101,7 +104,7 @@ fn write_table<B: AsRef<[u8]> + Into<Slice>>(
 ) -> fjall::Result<()> {
     let mut table = part.space.keyspace.start_ingestion()?;
     let mut scratch = Vec::new();
-    // A part whose writes are all fresh holds no deletes of committed keys; own inserts that were deleted again are not there.
+    // A fresh part deletes no committed keys, so a delete can only cancel the transaction's own insert and is skipped.
     for entry in entries {
         if let (key, Some(payload)) = entry? {
             table.write(key, stamped(timestamp, payload.as_ref(), &mut scratch))?;
@@ -110,14 +113,14 @@ fn write_table<B: AsRef<[u8]> + Into<Slice>>(
     table.finish()
 }
 
-/// Adds the removal of the notes to the batch that commits the round.
+/// Adds the removal of the intent records to the batch that commits the round.
 pub(crate) fn end(shared: &Shared, large: &Large<'_>, batch: &mut OwnedWriteBatch) {
     for note in &large.notes {
         batch.remove(&shared.own, note.clone());
     }
 }
 
-/// Undoes the loads that a crash interrupted.
+/// Undoes the loads that were interrupted by a crash.
 pub(crate) fn recover(db: &Database, own: &Keyspace) -> fjall::Result<()> {
     let notes = own.prefix(NOTE).map(fjall::Guard::into_inner).collect::<fjall::Result<Vec<_>>>()?;
     for (key, value) in notes {

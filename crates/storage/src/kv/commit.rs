@@ -1,18 +1,20 @@
-//! Group commit: one thread validates, orders and writes the transactions that wait, with one journal write and one fsync
-//! for all of them (Gray & Reuter, *Transaction Processing*, section 9.4.7; DeWitt et al. 1984).
+//! Group commit. One thread validates, orders and writes all waiting transactions, using one journal write and one
+//! fsync per round (Gray & Reuter, *Transaction Processing*, section 9.4.7; DeWitt et al. 1984).
 //!
-//! Order of one round, on which the guarantees rest: validate and give timestamps → write and fsync → count sizes and set
-//! fragments' versions → publish the snapshot → remember writes → release locks → answer. So who gets a lock sees what its last holder committed, and who gets
-//! an answer finds its commit durable and visible.
+//! The guarantees depend on the order within a round: validate and assign timestamps → write and fsync → update
+//! fragment sizes and versions → publish the snapshot → record the write history → release locks → respond. A
+//! transaction that acquires a lock therefore sees the previous holder's commit, and an acknowledged commit is durable
+//! and visible.
 //!
-//! The clock is hybrid: wall-clock microseconds, or one more than the last timestamp where the wall clock lags. A lease on
-//! timestamps ahead is written with the commits, so that a crash never lets a timestamp be given twice.
+//! The clock is hybrid: wall-clock microseconds, or the last timestamp plus one if the wall clock lags. A lease on
+//! future timestamps is written with the commits, so no timestamp is reused after a crash.
 //!
-//! Transactions that are prepared, and prepared ones that end, go through the same rounds. The former put their record into the batch, publish
-//! nothing and keep their locks; the latter are commits whose batch also removes the record, or only do that.
+//! Two-phase commit uses the same rounds. A prepare adds its record to the batch, publishes nothing and keeps its
+//! locks. Finishing a prepared transaction removes the record and, for a commit, applies its writes in the same batch.
 //!
-//! Epochs: one thread sees all requests in one order, so from the first request of a new epoch on, all of older ones are refused. The epoch is
-//! written in the same batch, and synced. Once the round is published, open transactions of older epochs lose their locks.
+//! Because one thread sees all requests in order, the first request of a new epoch fences all older epochs. The epoch
+//! is written and synced in the same batch. Once the round is published, open transactions of older epochs lose their
+//! locks.
 
 use super::bulk;
 use super::error::{panic_text, tree_error};
@@ -31,56 +33,59 @@ use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Timestamps (microseconds) that one lease covers.
+/// The range of timestamps that one lease covers, in microseconds.
 const LEASE: u64 = 1_000_000;
 
-/// Transactions in one round.
+/// The maximum number of transactions in one round.
 const MAX_GROUP: usize = 1024;
 
-/// Sealed memtables of a site beyond which commits wait for the flushes. The tree itself stops at 4, sleeping in steps of 100 ms,
-/// and would sleep for ever if its flush thread had died; waiting here is finer and notices that.
+/// The number of sealed memtables per site above which commits wait for flushes. The tree stalls at 4 by sleeping in
+/// 100 ms steps, and would sleep forever if its flush thread had died. Waiting here is finer-grained and detects that
+/// failure.
 const MAX_SEALED: usize = 2;
 
-/// Tables on a site's first level beyond which commits wait for compaction. The tree begins to stall writes at 20 runs.
+/// The number of level-0 SSTables per site above which commits wait for compaction. The tree starts stalling writes at
+/// 20 runs.
 const MAX_L0: usize = 40;
 
-/// How often free disk space is looked at.
+/// The interval between checks of free disk space.
 const SPACE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Bytes on disk that a byte of a commit takes at first: in the journal, and in a table.
+/// The initial write amplification of a commit: each byte is written to the journal and to an SSTable.
 const COPIES: u64 = 2;
 
-/// What part of the disk's reserve is left alone by commits without which others could not go on.
+/// Essential commits, on which other transactions depend, may use the disk reserve down to this fraction of it (1/4).
 const LAST: u64 = 4;
 
-/// Requests that are carried out together.
+/// The requests that are committed together.
 struct Round {
-    /// With their timestamps. The writes of a prepared transaction that is committed now are its request's.
+    /// The accepted requests with their timestamps. A request that commits a prepared transaction carries that
+    /// transaction's writes.
     accepted: Vec<(u64, Request)>,
-    /// Transactions that are prepared now.
+    /// The transactions that this round prepares.
     prepared: Vec<Arc<str>>,
-    /// Prepared transactions that end now, with the pieces of their records.
+    /// The prepared transactions that this round finishes, with the piece counts of their records.
     ended: Vec<(Arc<str>, u32)>,
 }
 
-/// The state that the committer thread alone owns.
+/// The state that is owned by the committer thread.
 pub(crate) struct Committer {
     clock: u64,
     lease: u64,
-    /// The newest epoch in whose name something was asked.
+    /// The highest epoch of any accepted request.
     epoch: u64,
     history: History,
     prepared: PreparedSet,
-    /// Since when there are commits that a power failure could take back.
+    /// The time of the oldest commit that has not been synced.
     undurable: Option<Instant>,
     space_checked: Option<Instant>,
-    /// Free bytes on the disk, then.
+    /// The free disk space in bytes at the last check.
     space_left: u64,
     scratch: Vec<u8>,
 }
 
 impl Committer {
-    /// A committer whose timestamps all lie above `floor`, in this epoch.
+    /// Creates a committer for `epoch` whose timestamps are all above `floor`.
     pub(crate) fn new(floor: u64, epoch: u64) -> Self {
         let mut committer = Committer {
             clock: floor,
@@ -98,7 +103,7 @@ impl Committer {
         committer
     }
 
-    /// The last timestamp given.
+    /// Returns the last assigned timestamp.
     pub(crate) fn now(&self) -> u64 {
         self.clock
     }
@@ -114,14 +119,14 @@ impl Committer {
         self.clock
     }
 
-    /// Works until the store closes.
+    /// Processes requests until the store closes.
     pub(crate) fn run(mut self, shared: &Shared) {
         while let Some(group) = self.next_group(shared) {
             let outcome = catch_unwind(AssertUnwindSafe(|| {
                 if group.is_empty() { self.sync(shared) } else { self.round(shared, group) }
             }));
             if let Err(payload) = outcome {
-                // The requests of the round are gone with the panic, and so their clients learn that the outcome is unknown.
+                // The panic dropped the round's requests, so their clients get an indeterminate error.
                 let text = panic_text(payload.as_ref());
                 refuse(shared, Error::internal(format!("the committer failed: {text}")));
             }
@@ -132,7 +137,8 @@ impl Committer {
         refuse(shared, shutdown());
     }
 
-    /// The next transactions; none in it: it is time to sync. `None`: the store closes.
+    /// Waits for the next group of requests. An empty group means that a sync is due, and `None` means that the store
+    /// is closing.
     fn next_group(&mut self, shared: &Shared) -> Option<Vec<Request>> {
         let mut queue = shared.queue.lock();
         while queue.waiting.is_empty() {
@@ -156,12 +162,13 @@ impl Committer {
             bytes += next.writes.bytes();
             if let Some(name) = next.name() {
                 bytes += self.prepared.get(name).map_or(0, |prepared| prepared.bytes);
-                // A batch does not order what it does to one key, and so not what happens to one name.
+                // A batch does not order operations on the same key, so a round may contain each transaction name only
+                // once.
                 if !names.insert(name.clone()) {
                     break;
                 }
             }
-            // One that is larger than the bound goes alone.
+            // A request that exceeds the size limit forms a group of its own.
             if !group.is_empty() && (bytes > shared.options.group_bytes || group.len() == MAX_GROUP) {
                 break;
             }
@@ -186,7 +193,8 @@ impl Committer {
         if let Err((untouched, error)) = self.write(shared, &round, new_epoch) {
             return fail(shared, round.accepted, untouched, &error);
         }
-        // Before anybody can see the round: who finds a fragment's version not above its snapshot reads that version.
+        // Update fragment versions before publishing, so that a reader whose snapshot is not older than a fragment's
+        // version always reads that version.
         for (timestamp, request) in &round.accepted {
             shared.sizes.apply(request.writes.deltas(), *timestamp);
         }
@@ -195,7 +203,8 @@ impl Committer {
         if new_epoch {
             shared.locks.admit(self.epoch, &self.prepared.owners());
         }
-        // Pairs with the fence in `Txn::new`: either that transaction's snapshot includes this round, or it is counted here.
+        // Pairs with the fence in `Txn::new`. Either that transaction's snapshot includes this round, or the
+        // transaction is counted here.
         fence(Ordering::SeqCst);
         let remember = shared.serializable.load(Ordering::SeqCst) > 0;
         if !remember {
@@ -209,7 +218,7 @@ impl Committer {
         }
     }
 
-    /// Takes a request into a round, behind those that it has, or says why not.
+    /// Validates a request and orders it after those already in the round.
     fn accept(&mut self, shared: &Shared, round: &mut Round, request: &mut Request) -> Result<()> {
         let epoch = request.locks.epoch();
         if is_over(epoch, self.epoch) {
@@ -231,7 +240,10 @@ impl Committer {
             }
             Task::Finish { name, commit } => {
                 let prepared = self.prepared.remove(name).ok_or_else(|| {
-                    Error::new(ErrorKind::UndefinedObject, format!("no transaction is prepared under \"{name}\""))
+                    Error::new(
+                        ErrorKind::UndefinedObject,
+                        format!("prepared transaction with identifier \"{name}\" does not exist"),
+                    )
                 })?;
                 round.ended.push((name.clone(), prepared.pieces));
                 request.locks = prepared.locks;
@@ -245,7 +257,7 @@ impl Committer {
         Ok(())
     }
 
-    /// Whether a transaction that ends now fits into a serial order.
+    /// Checks that committing a transaction now preserves serializability.
     fn validate(&self, round: &Round, request: &Request) -> Result<()> {
         if self.prepared.have_read(&request.writes) {
             return Err(serialization_failure());
@@ -259,19 +271,20 @@ impl Committer {
 
     fn look_at_disk(&mut self, shared: &Shared) {
         if self.space_checked.is_none_or(|at| at.elapsed() > SPACE_INTERVAL) {
-            // A file system that does not tell is taken to have room.
+            // If the file system does not report free space, assume that there is enough.
             self.space_left = fs4::available_space(&shared.dir).unwrap_or(u64::MAX);
             self.space_checked = Some(Instant::now());
         }
     }
 
-    /// Whether there is room on the disk for a request. What it takes to commit the prepared transactions is kept free for them.
+    /// Checks that there is enough disk space for a request, in addition to the space reserved for committing all
+    /// prepared transactions.
     fn check_room(&self, shared: &Shared, request: &Request) -> Result<()> {
         let reserve = shared.options.disk_reserve / if request.uses_reserve { LAST } else { 1 };
         let kept = reserve.saturating_add(COPIES * self.prepared.size());
         let needed = match &request.task {
             Task::Commit => kept.saturating_add(COPIES * request.writes.spilled()),
-            // For its record, and to commit it.
+            // Space for both the prepare record and the later commit.
             Task::Prepare(_) => {
                 kept.saturating_add(2 * COPIES * (request.writes.bytes() as u64 + request.writes.spilled()))
             }
@@ -285,16 +298,12 @@ impl Committer {
         }
         Err(Error::new(
             ErrorKind::DiskFull,
-            format!(
-                "less than {} MB are left on the disk of {}: nothing was written",
-                needed >> 20,
-                shared.dir.display()
-            ),
+            format!("could not commit: less than {} MB of disk space left for {}", needed >> 20, shared.dir.display()),
         )
-        .hint("Free space there and try again. Reads go on."))
+        .hint("Nothing was written. Free some disk space and retry. Reads are not affected."))
     }
 
-    /// Brings the list of prepared transactions up to date.
+    /// Updates the shared list of prepared transactions.
     fn list(&self, shared: &Shared, round: &Round) {
         if round.prepared.is_empty() && round.ended.is_empty() {
             return;
@@ -307,7 +316,7 @@ impl Committer {
         listed.extend(round.prepared.iter().filter_map(of));
     }
 
-    /// Writes a round. With an error comes whether it is certain that nothing of it is committed.
+    /// Writes a round. On failure, the flag is true if it is certain that nothing was committed.
     fn write(&mut self, shared: &Shared, round: &Round, new_epoch: bool) -> Result<(), (bool, fjall::Error)> {
         let large = round.accepted.iter().any(|(_, request)| bulk::is_large(shared, &request.writes));
         let durable = large
@@ -318,7 +327,8 @@ impl Committer {
         if new_epoch {
             batch.insert(&shared.own, EPOCH_KEY, Slice::new(&self.epoch.to_le_bytes()));
         }
-        // The tree checks for earlier failures before it writes anything; other errors come from the write itself.
+        // The tree reports an earlier failure (`Poisoned`) before it writes anything. Other errors come from the write
+        // itself.
         batch.commit().map_err(|error| (matches!(error, fjall::Error::Poisoned), error))?;
         if durable {
             self.undurable = None;
@@ -328,7 +338,7 @@ impl Committer {
         Ok(())
     }
 
-    /// Writes what of a round is written before its last batch, which is returned: that commits the round.
+    /// Performs the writes that precede the commit point, and returns the final batch that commits the round.
     fn write_ahead(
         &mut self,
         shared: &Shared,
@@ -355,8 +365,8 @@ impl Committer {
         Ok(batch)
     }
 
-    /// Writes the large parts of a round to tables of their own. What remains to be done to commit is the batch returned; after an
-    /// error the round is not committed, and the next opening undoes what was written.
+    /// Ingests the bulk parts of a round as SSTables and returns the batch that commits the round. After an error the
+    /// round is not committed, and recovery removes what was written.
     fn write_large(&mut self, shared: &Shared, accepted: &[(u64, Request)]) -> fjall::Result<OwnedWriteBatch> {
         let mut note = OwnedWriteBatch::with_capacity(shared.db.clone(), 2).durability(Some(PersistMode::SyncAll));
         let large =
@@ -369,7 +379,7 @@ impl Committer {
         Ok(batch)
     }
 
-    /// The batch of a round, without its large parts.
+    /// Builds the batch of a round, excluding its bulk parts.
     fn batch(&mut self, shared: &Shared, accepted: &[(u64, Request)], durable: bool) -> OwnedWriteBatch {
         let small = |request: &Request| -> usize {
             request
@@ -407,7 +417,7 @@ impl Committer {
         }
     }
 
-    /// Adds the store's own records to a batch: the clock's lease, the sizes that changed.
+    /// Adds the store's metadata to a batch: the clock lease and the changed fragment sizes.
     fn records(&self, shared: &Shared, batch: &mut OwnedWriteBatch, lease: u64) {
         batch.insert(&shared.own, CLOCK_KEY, Slice::new(&lease.to_le_bytes()));
         let dirty = shared.sizes.take_dirty();
@@ -424,7 +434,7 @@ impl Committer {
         }
     }
 
-    /// Makes commits that did not wait durable.
+    /// Syncs the journal, which makes asynchronous commits durable.
     fn sync(&mut self, shared: &Shared) {
         self.undurable = None;
         if shared.refused.get().is_some() {
@@ -435,7 +445,8 @@ impl Committer {
         }
     }
 
-    /// The last write before the store closes: everything durable, the lease taken back.
+    /// Performs the final write before the store closes. Syncs everything and releases the unused part of the clock
+    /// lease.
     fn save(&mut self, shared: &Shared) {
         let mut batch = OwnedWriteBatch::with_capacity(shared.db.clone(), 8).durability(Some(PersistMode::SyncAll));
         self.records(shared, &mut batch, self.clock);
@@ -445,10 +456,10 @@ impl Committer {
     }
 }
 
-/// Waits until a site takes more writes.
+/// Waits until flushes and compactions have caught up enough for the keyspace to accept more writes.
 ///
 /// # Errors
-/// A flush has failed.
+/// Fails if a flush has failed.
 pub(crate) fn wait_for_flushes(db: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
     while keyspace.sealed_memtable_count() > MAX_SEALED || keyspace.l0_table_count() > MAX_L0 {
         db.persist(PersistMode::Buffer)?;
@@ -457,7 +468,7 @@ pub(crate) fn wait_for_flushes(db: &Database, keyspace: &Keyspace) -> fjall::Res
     Ok(())
 }
 
-/// The stored form of a payload.
+/// Returns the stored form of a payload, prefixed with its commit timestamp.
 pub(crate) fn stamped(timestamp: u64, payload: &[u8], scratch: &mut Vec<u8>) -> Slice {
     scratch.clear();
     scratch.extend_from_slice(&timestamp.to_le_bytes());
@@ -465,17 +476,17 @@ pub(crate) fn stamped(timestamp: u64, payload: &[u8], scratch: &mut Vec<u8>) -> 
     Slice::new(scratch)
 }
 
-/// Stops all further writes and answers those that wait.
+/// Rejects all further writes and fails the waiting requests.
 fn refuse(shared: &Shared, error: Error) {
     if error.kind() != ErrorKind::AdminShutdown {
-        tracing::error!(%error, "no more writes are taken");
+        tracing::error!(%error, "store no longer accepts writes");
     }
     let error = shared.refused.get_or_init(|| error).clone();
     let waiting = std::mem::take(&mut shared.queue.lock().waiting);
     waiting.into_iter().for_each(|request| request.answer(Err(error.clone())));
 }
 
-/// Answers a round whose write failed. `untouched`: it is certain that it is not committed.
+/// Fails the requests of a round whose write failed. `untouched` means that the round is certainly not committed.
 fn fail(shared: &Shared, round: Vec<(u64, Request)>, untouched: bool, error: &fjall::Error) {
     let cause = tree_error("writing the journal in", &shared.dir, error);
     let answer = if untouched {
@@ -483,15 +494,15 @@ fn fail(shared: &Shared, round: Vec<(u64, Request)>, untouched: bool, error: &fj
     } else {
         Error::new(
             ErrorKind::StatementCompletionUnknown,
-            format!("commit failed in a way that leaves its outcome unknown: {}", cause.message()),
+            format!("commit failed and its outcome is unknown: {}", cause.message()),
         )
-        .hint("Restart Atoll, then look whether the changes are there.")
+        .hint("Restart Atoll, then check whether the changes were committed.")
         .indeterminate()
     };
     refuse(
         shared,
-        Error::new(cause.kind(), format!("writes are refused since a write failed: {}", cause.message()))
-            .hint("Repair the cause and restart Atoll. Reads go on."),
+        Error::new(cause.kind(), format!("writes are disabled after an earlier write failure: {}", cause.message()))
+            .hint("Fix the cause and restart Atoll. Reads are not affected."),
     );
     round.into_iter().for_each(|(_, request)| request.answer(Err(answer.clone())));
 }

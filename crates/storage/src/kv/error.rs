@@ -1,16 +1,16 @@
-//! From what the LSM tree, the file system and panics of either report to Atoll's errors.
+//! Converts errors and panics from the LSM tree and the file system into Atoll errors.
 //!
-//! Invariant: an error about files names the file or, where the tree below does not say which, its directory; a full disk is always
-//! [`ErrorKind::DiskFull`], a checksum or decoding failure always [`ErrorKind::DataCorrupted`].
+//! Invariants: a file error names the file, or its directory if the tree does not report the file. A full disk is
+//! always [`ErrorKind::DiskFull`], and a checksum or decoding failure is always [`ErrorKind::DataCorrupted`].
 
 use atoll_model::{Error, ErrorKind};
 use std::io;
 use std::path::Path;
 
-/// Bytes below which a volume counts as full when the tree reports a failure without its cause.
+/// The free space in bytes below which a volume is considered full when the tree reports a failure without a cause.
 const ALMOST_NOTHING: u64 = 8 * 1024 * 1024;
 
-/// An I/O error while doing something (a gerund) to `path`.
+/// Converts an I/O error on `path`. `doing` describes the operation, such as "reading".
 pub(crate) fn io_error(doing: &str, path: &Path, error: &io::Error) -> Error {
     let kind = if error.kind() == io::ErrorKind::StorageFull || error.kind() == io::ErrorKind::QuotaExceeded {
         ErrorKind::DiskFull
@@ -20,7 +20,7 @@ pub(crate) fn io_error(doing: &str, path: &Path, error: &io::Error) -> Error {
     Error::new(kind, format!("{doing} {}: {error}", path.display()))
 }
 
-/// An error of the LSM tree while doing something (a gerund) to what lies in `path`.
+/// Converts an LSM tree error in the directory `path`. `doing` describes the operation, such as "reading".
 pub(crate) fn tree_error(doing: &str, path: &Path, error: &fjall::Error) -> Error {
     match error {
         fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e)) => io_error(doing, path, e),
@@ -28,7 +28,7 @@ pub(crate) fn tree_error(doing: &str, path: &Path, error: &fjall::Error) -> Erro
             ErrorKind::CannotConnectNow,
             format!("data directory {} is in use by another process", path.display()),
         ),
-        // A worker thread of the tree died; its reason went to the log. The likeliest one can be seen from here.
+        // A worker thread of the tree died and logged the cause. Check for the most likely one, a full disk.
         fjall::Error::Poisoned => match fs4::available_space(path) {
             Ok(free) if free < ALMOST_NOTHING => {
                 Error::new(ErrorKind::DiskFull, format!("{doing} {}: no space left on the device", path.display()))
@@ -39,12 +39,13 @@ pub(crate) fn tree_error(doing: &str, path: &Path, error: &fjall::Error) -> Erro
             ),
         },
         other => Error::new(ErrorKind::DataCorrupted, format!("{doing} {}: {other}", path.display())).hint(
-            "A file there is damaged. Restore it from a backup, or the whole directory; what is intact stays readable.",
+            "A file in this directory is damaged. Restore the file or the whole directory from a backup. \
+Intact data remains readable.",
         ),
     }
 }
 
-/// The text of a panic's payload.
+/// Returns the message of a panic payload.
 pub(crate) fn panic_text(payload: &(dyn std::any::Any + Send)) -> &str {
     payload
         .downcast_ref::<String>()

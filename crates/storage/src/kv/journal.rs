@@ -1,14 +1,17 @@
-//! A look at the tree's journals before the tree opens them: the end that a crash tore is cut off, damage anywhere else is refused.
+//! Validates the tree's journals before the tree opens them. A torn tail left by a crash is truncated, and damage
+//! anywhere else is an error.
 //!
-//! Each batch is synced before the next is written, so behind a torn end there is no complete batch, and behind damage in the middle there is
-//! one: to cut there would silently lose acknowledged commits. A journal is synced before the next one begins, so only the newest can be torn.
-//! Batches that were *not* synced (`synchronous_commit = off`) can survive a power failure behind one that did not. Nothing in the journal tells
-//! that from damage, so it is refused as well.
+//! Each batch is synced before the next is written. A torn tail is therefore never followed by a complete batch,
+//! whereas damage in the middle is. Truncating in the middle would silently lose acknowledged commits. A journal is
+//! synced before the next one is started, so only the newest can be torn.
 //!
-//! The tree by itself cuts off only an end that it cannot parse. A power failure may as well leave out a page within a value, or
-//! anything else that only the batch's checksum shows.
+//! Unsynced batches (`synchronous_commit = off`) can survive a power failure after an earlier batch was lost. This is
+//! indistinguishable from damage and is also an error.
 //!
-//! Invariant: whatever is cut off lies behind the last complete batch of all. A journal with any other damage is left as it is.
+//! The tree itself only truncates a tail that it cannot parse. A power failure can also lose a page inside a value,
+//! which only the batch checksum detects.
+//!
+//! Invariant: only data after the last complete batch is truncated. A journal with any other damage is left unchanged.
 
 use super::error::io_error;
 use atoll_model::{Error, ErrorKind, Result};
@@ -17,17 +20,17 @@ use std::io;
 use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What ends every batch, behind a tag and a checksum of 8 bytes.
+/// The bytes that end every batch, after a tag and an 8-byte checksum.
 const TRAILER: [u8; 4] = [b'F', b'J', b'L', 3];
 const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
 
-/// Makes every journal in the tree's directory one that the tree can open.
+/// Checks every journal in the tree's directory and truncates a torn tail, so that the tree can open them.
 ///
 /// # Errors
-/// `DataCorrupted`, naming the journal and the place; `Io`.
+/// `DataCorrupted`, with the journal and byte offset, or `Io`.
 pub(crate) fn check(dir: &Path) -> Result<()> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -49,7 +52,7 @@ pub(crate) fn check(dir: &Path) -> Result<()> {
         match end(&journal) {
             End::Clean => {}
             End::Torn(at) if n == newest => {
-                tracing::warn!(journal = %path.display(), at, "cutting off what a crash has left unfinished");
+                tracing::warn!(journal = %path.display(), at, "truncating incomplete journal tail left by a crash");
                 cut(path, at).map_err(|e| io_error("writing", path, &e))?;
             }
             End::Torn(at) | End::Damaged(at) => {
@@ -70,14 +73,14 @@ fn cut(path: &Path, at: usize) -> io::Result<()> {
     file.sync_all()
 }
 
-/// How a journal ends.
+/// The state of a journal's tail.
 #[derive(Debug, PartialEq, Eq)]
 enum End {
-    /// With a complete batch, or with unused space behind it.
+    /// The journal ends with a complete batch, optionally followed by unused space.
     Clean,
-    /// With something else, from this byte on.
+    /// The data from this offset on is not a complete batch.
     Torn(usize),
-    /// A batch is damaged at this byte, and later ones are complete.
+    /// The batch at this offset is damaged, and complete batches follow it.
     Damaged(usize),
 }
 
@@ -90,7 +93,7 @@ fn end(journal: &[u8]) -> End {
     if journal[good..].iter().all(|byte| *byte == 0) {
         return End::Clean;
     }
-    // Later batches have higher numbers, unlike those that a user has stored as a value.
+    // Real later batches have higher sequence numbers, unlike journal data that a user has stored in a value.
     let follows = (good + 1..journal.len())
         .filter(|at| journal[*at] == START)
         .any(|at| Batch::at(&journal[at..]).is_some_and(|batch| last.is_none_or(|last| batch.number > last)));
@@ -104,7 +107,7 @@ struct Batch {
 }
 
 impl Batch {
-    /// The batch that begins here, if it is complete and as it was written.
+    /// Parses the batch at the start of `bytes`, if it is complete and its checksum matches.
     fn at(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
         let [START] = take(&mut rest)? else { return None };
@@ -117,7 +120,7 @@ impl Batch {
                     let _: [u8; 8] = take(&mut rest)?;
                 }
                 [ITEM] => {
-                    // Type, compression, site; then the lengths of the key, of the value, and of the value as it is stored.
+                    // Type, compression and site, followed by the lengths of the key, the value and the stored value.
                     let _: [u8; 10] = take(&mut rest)?;
                     let key = u16::from_le_bytes(take(&mut rest)?);
                     let _: [u8; 4] = take(&mut rest)?;
@@ -145,15 +148,15 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 mod tests {
     use super::*;
 
-    /// The unit in which a file system loses what was not synced.
+    /// The unit in which a file system loses unsynced data.
     const PAGE: usize = 4096;
 
-    /// A batch of one value, as the tree writes it.
+    /// Builds a batch with one value in the tree's journal format.
     fn batch(number: u64, value: &[u8]) -> Vec<u8> {
         let mut item = vec![ITEM, 0, 0];
         item.extend(7u64.to_le_bytes());
         item.extend(1u16.to_le_bytes());
-        let length = u32::try_from(value.len()).expect("the values below are short").to_le_bytes();
+        let length = u32::try_from(value.len()).expect("test values should be short").to_le_bytes();
         item.extend([length, length].concat());
         item.push(b'k');
         item.extend(value);
@@ -192,7 +195,7 @@ mod tests {
             assert_eq!(end(&torn), End::Torn(first.len()), "the page at {page} was never written");
             let mut garbled = whole.clone();
             garbled[from] ^= 0x40;
-            assert_eq!(end(&garbled), End::Torn(first.len()), "byte {from} is another");
+            assert_eq!(end(&garbled), End::Torn(first.len()), "byte {from} was corrupted");
         }
     }
 
@@ -200,7 +203,7 @@ mod tests {
     fn damage_before_complete_batches_is_told() {
         let batches: Vec<Vec<u8>> = (1..=3).map(|n| batch(n, &noise(100 * n as usize))).collect();
         let whole = batches.concat();
-        // The checksum is one of what a batch holds, not of its number.
+        // The checksum covers a batch's contents but not its sequence number.
         let is_number = |at: usize| (5..13).contains(&(at % batches[0].len())) && at < 2 * batches[0].len();
         for at in (0..batches[0].len() + batches[1].len()).filter(|at| !is_number(*at)) {
             let mut damaged = whole.clone();

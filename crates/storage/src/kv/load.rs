@@ -1,7 +1,8 @@
-//! The new keys of a transaction that is too large for memory, sorted externally: in layers that are merged when they are read.
+//! An external sort for the new keys of a transaction that is too large for memory. Keys are held in sorted layers that
+//! are merged on read.
 //!
-//! Invariants: no committed version exists of any of its keys, and it has no deletes. Only the last layer is written to, and not across a
-//! savepoint, so to roll back is to drop layers.
+//! Invariants: none of the keys has a committed version, and there are no deletes. Only the last layer is written, and
+//! never across a savepoint, so a rollback simply drops layers.
 
 use super::sorted::{Cursor, SortedMap};
 use super::spill::{self, Spill};
@@ -15,19 +16,19 @@ use std::sync::Arc;
 #[derive(Clone)]
 enum Layer {
     Memory(Arc<SortedMap>),
-    /// With the bytes of memory that it takes.
+    /// A layer on disk, with its memory footprint in bytes.
     Spilled(Arc<Spill>, usize),
 }
 
-/// What a transaction loads into one site. A clone keeps what it was.
+/// The keys that a transaction bulk-loads into one site. A clone is an immutable snapshot.
 #[derive(Clone, Default)]
 pub(crate) struct Load {
     layers: Vec<Layer>,
-    /// So many layers belong to savepoints.
+    /// The number of layers frozen by savepoints.
     closed: usize,
-    /// Bytes of the layers in memory.
+    /// The size of the in-memory layers, in bytes.
     buffered: usize,
-    /// Bytes of memory that the others take.
+    /// The memory footprint of the spilled layers, in bytes.
     indexed: usize,
 }
 
@@ -36,23 +37,23 @@ impl Load {
         self.layers.is_empty()
     }
 
-    /// Bytes of memory that [`Load::spill`] would free.
+    /// Returns the number of bytes of memory that [`Load::spill`] would free.
     pub(crate) fn buffered(&self) -> usize {
         self.buffered
     }
 
-    /// Bytes of memory that what was spilled goes on taking.
+    /// Returns the number of bytes of memory that the spilled layers still use.
     pub(crate) fn indexed(&self) -> usize {
         self.indexed
     }
 
-    /// Bytes of its files.
+    /// Returns the total size of the spill files.
     pub(crate) fn file_bytes(&self) -> u64 {
         let of = |layer: &Layer| if let Layer::Spilled(spill, _) = layer { spill.file_bytes() } else { 0 };
         self.layers.iter().map(of).sum()
     }
 
-    /// The first and last key of each layer.
+    /// Returns the first and last key of each layer.
     pub(crate) fn bounds(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.layers.iter().filter_map(|layer| match layer {
             Layer::Memory(map) => map.first_key().zip(map.last_key()),
@@ -78,7 +79,7 @@ impl Load {
         self.buffered += map.bytes();
     }
 
-    /// Moves what is in memory to files in a directory.
+    /// Spills the in-memory layers to files in `dir`.
     pub(crate) fn spill(&mut self, dir: &Path) -> io::Result<()> {
         for layer in &mut self.layers {
             if let Layer::Memory(map) = layer {
@@ -92,7 +93,7 @@ impl Load {
         Ok(())
     }
 
-    /// Marks the present state.
+    /// Creates a savepoint.
     pub(crate) fn savepoint(&mut self) -> usize {
         self.closed = self.layers.len();
         self.closed
@@ -108,12 +109,12 @@ impl Load {
         }
     }
 
-    /// All entries, in order.
+    /// Iterates over all entries in key order.
     pub(crate) fn iter(&self) -> Merge {
         self.range(Arc::default(), Bound::Unbounded, Bound::Unbounded, false)
     }
 
-    /// The entries of a range, with those of a map over them.
+    /// Iterates over the entries in a range, overlaid with those of `over`.
     pub(crate) fn range(&self, over: Arc<SortedMap>, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Merge {
         let source = |layer| match layer {
             Layer::Memory(map) => Source::Memory(Cursor::new(map, lower, upper)),
@@ -129,10 +130,10 @@ impl Load {
     }
 }
 
-/// A key and its new payload; none for a delete.
+/// A key and its new payload, which is `None` for a delete.
 pub(crate) type Write = (Slice, Option<Slice>);
 
-/// What is left of a layer's range.
+/// The remaining entries of one layer's range.
 enum Source {
     Memory(Cursor),
     Spilled { spill: Arc<Spill>, blocks: Range<usize>, bounds: (Bound<Slice>, Bound<Slice>), read: VecDeque<Write> },
@@ -156,12 +157,12 @@ impl Source {
     }
 }
 
-/// Layers in the order of their keys; of equal keys, the later layer's.
+/// Merges layers in key order. For equal keys, the later layer wins.
 pub(crate) struct Merge {
     sources: Vec<Source>,
-    /// The next write of sources, by position; the one whose turn it is comes last.
+    /// The next write of each source with the source's index, sorted so that the next one to return is last.
     heads: Vec<(Write, usize)>,
-    /// The sources whose next write has to be read.
+    /// The sources whose next write must be read.
     taken: Vec<usize>,
     reverse: bool,
 }

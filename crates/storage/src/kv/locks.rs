@@ -1,21 +1,26 @@
-//! Row locks: in memory, sharded by key, owned by a transaction to its end.
+//! In-memory row locks, sharded by key and held until the end of the transaction.
 //!
 //! Invariants:
-//! * Waiters are served first come first served; an upgrade (shared to exclusive) goes first, since it blocks those behind it anyway.
-//! * Every wait is registered in `waits` before its deadlock check, and checks run one at a time under that mutex. So of the
-//!   waits that close a cycle the last one to register sees all others, and it is the one that fails with 40P01 (the rule of
-//!   PostgreSQL: whoever detects, dies). Edges are derived from the live queues, never stored, and so cannot be stale: a waiter
-//!   waits for the conflicting holders and the conflicting waiters ahead of it (Özsu & Valduriez, section 5.2.3).
-//! * Lock order inside: `waits` or `implicit`, then one shard; never two shards at once, never `waits` with `implicit`.
+//! * Waiters are served in FIFO order. An upgrade from shared to exclusive goes first, because it blocks the other
+//!   waiters anyway.
+//! * Every wait is registered in `waits` before its deadlock check, and that mutex serializes the checks. The last wait
+//!   to join a cycle therefore sees all others and fails with 40P01. As in PostgreSQL, the transaction that detects the
+//!   deadlock is the victim.
+//! * Wait-for edges are derived from the live queues and never stored, so they cannot be stale. A waiter waits for the
+//!   conflicting holders and for the conflicting waiters ahead of it (Özsu & Valduriez, section 5.2.3).
+//! * The lock order is `waits` or `implicit`, then one shard. Two shards are never held together, nor are `waits` and
+//!   `implicit`.
 //!
-//! Loads lock very many keys, so they lock them as *runs*: sorted keys in one place rather than an entry per key (the idea of
-//! implicit locks, as InnoDB has them for inserted rows). Whoever wants a key of another's run makes the run's lock on that one key
-//! explicit, in the name of the run's owner, and then waits as usual. `implicit` is held shared from looking into the runs to having
-//! entered the queue, and exclusively while a run is entered, whose keys are compared with all queues meanwhile; so of two owners one
-//! always sees the other. Where even runs take too much memory, they give way to [`ranges`].
+//! Bulk loads lock their many keys as *runs*, which are sorted key lists without a per-key entry, like InnoDB's
+//! implicit locks on inserted rows. A transaction that needs a key in another's run first makes that lock explicit on
+//! behalf of the run's owner, and then waits as usual.
 //!
-//! When an epoch begins ([`LockTable::admit`]), transactions of older ones can never commit. Their locks are taken from them at once, those who
-//! wait for these get them, and they get no others. What an epoch's transactions have *prepared* keeps its locks.
+//! `implicit` is held shared from checking the runs until joining the queue, and exclusively while a new run is
+//! compared with all queues. Of two conflicting owners, one therefore always sees the other. If even runs use too much
+//! memory, locks are escalated to [`ranges`].
+//!
+//! When a new epoch begins ([`LockTable::admit`]), transactions of older epochs can no longer commit. Their locks are
+//! immediately passed to the waiters, and they cannot acquire new ones. *Prepared* transactions keep their locks.
 
 mod queue;
 mod ranges;
@@ -38,7 +43,7 @@ use tokio::sync::oneshot;
 
 const SHARDS: usize = 64;
 
-/// Bytes that a held lock takes, for the limit on a transaction's memory.
+/// The memory cost of a held lock in bytes, counted toward a transaction's memory limit.
 const LOCK_BYTES: usize = 160;
 
 /// Strength of a lock.
@@ -46,7 +51,7 @@ const LOCK_BYTES: usize = 160;
 pub enum LockMode {
     /// Any number of transactions may hold it.
     Shared,
-    /// One transaction alone holds it.
+    /// Only one transaction may hold it.
     Exclusive,
 }
 
@@ -56,12 +61,12 @@ impl LockMode {
     }
 }
 
-/// What to do when another transaction is in the way.
+/// The behavior when another transaction holds a conflicting lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockWait {
-    /// Wait so long; zero: for ever.
+    /// Wait at most this long. Zero means indefinitely.
     Timeout(Duration),
-    /// Do not wait: the lock is not taken.
+    /// Return immediately without acquiring the lock.
     Never,
 }
 
@@ -71,22 +76,22 @@ struct LockKey {
     key: Slice,
 }
 
-/// The epoch of what is done in no coordinator's name, which is never over: the process's own.
+/// The epoch of local transactions that run under no coordinator. It never expires.
 const OWN: u64 = 0;
 
-/// Whether another epoch has taken the place of one.
+/// Returns true if `epoch` has been superseded by `newest`.
 pub(crate) fn is_over(epoch: u64, newest: u64) -> bool {
     epoch != OWN && epoch < newest
 }
 
-/// A transaction among the holders of locks.
+/// The identity of a lock-holding transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Holder {
     id: u64,
     epoch: u64,
 }
 
-/// Keys that an owner holds exclusively without an entry for each.
+/// Keys that one owner holds exclusively, without per-key entries.
 struct Run {
     owner: Holder,
     held: Arc<Mutex<Vec<LockKey>>>,
@@ -95,17 +100,17 @@ struct Run {
 
 impl Run {
     fn contains(&self, key: &[u8]) -> bool {
-        // Most runs lie elsewhere.
+        // Check the bounds first, because most runs do not cover the key.
         self.keys.first_key().is_some_and(|first| first <= key)
             && self.keys.last_key().is_some_and(|last| key <= last)
             && self.keys.contains(key)
     }
 }
 
-/// The locks that have no entry.
+/// The locks that have no per-key entry.
 #[derive(Default)]
 struct Implicit {
-    /// By numbering.
+    /// The runs in each lock space.
     runs: HashMap<u64, Vec<Run>>,
     ranges: Ranges,
 }
@@ -122,30 +127,31 @@ impl Implicit {
     }
 }
 
-/// What came of asking for a lock.
+/// The result of a lock request.
 enum Asked<'a> {
     Granted,
-    /// Another holds it, and waiting was not wanted.
+    /// Another transaction holds the lock, and the caller does not want to wait.
     Refused,
     Queued(oneshot::Receiver<()>, WaitGuard<'a>),
-    /// It lies in a range of this owner.
+    /// The key is within a locked range of this owner.
     Covered(Holder),
 }
 
-/// The locks of one store.
+/// The row locks of one store.
 pub(crate) struct LockTable {
     implicit: RwLock<Implicit>,
     shards: Vec<Mutex<HashMap<LockKey, Queue>>>,
     hasher: RandomState,
     waits: Mutex<HashMap<u64, Vec<LockKey>>>,
-    /// Numbers owners and waits.
+    /// Generates owner IDs and wait tickets.
     counter: AtomicU64,
-    /// Owners of older epochs get no locks. Changes while `implicit` is held exclusively.
+    /// The current epoch. Owners of older epochs cannot acquire locks. Changed only while `implicit` is held
+    /// exclusively.
     epoch: AtomicU64,
 }
 
 impl LockTable {
-    /// A table without locks, in this epoch.
+    /// Creates an empty lock table for `epoch`.
     pub(crate) fn new(epoch: u64) -> Arc<Self> {
         Arc::new(LockTable {
             implicit: RwLock::default(),
@@ -157,7 +163,7 @@ impl LockTable {
         })
     }
 
-    /// A new owner, of this epoch.
+    /// Creates a lock owner in `epoch`.
     pub(crate) fn owner(self: &Arc<Self>, epoch: u64) -> LockOwner {
         LockOwner {
             table: self.clone(),
@@ -170,12 +176,12 @@ impl LockTable {
         }
     }
 
-    /// The epoch that is in force.
+    /// Returns the current epoch.
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::Relaxed)
     }
 
-    /// Begins an epoch: all owners of older ones lose their locks, except those of the numbers in `prepared`.
+    /// Begins a new epoch. Owners of older epochs lose their locks unless their IDs are in `prepared`.
     pub(crate) fn admit(&self, epoch: u64, prepared: &HashSet<u64>) {
         let mut implicit = self.implicit.write();
         self.epoch.store(epoch, Ordering::Relaxed);
@@ -183,7 +189,7 @@ impl LockTable {
         implicit.release(over);
         for shard in &self.shards {
             shard.lock().retain(|_, queue| {
-                // Whoever waited learns it from the loss of its sender.
+                // Dropping a waiter's sender wakes it with an error.
                 queue.waiters.retain(|waiter| !over(waiter.owner));
                 queue.release(over);
                 queue.grant();
@@ -196,7 +202,7 @@ impl LockTable {
         &self.shards[self.hasher.hash_one(key) as usize % SHARDS]
     }
 
-    /// Gives a run's owner an entry for one of its keys, in which others can queue.
+    /// Creates an explicit entry for one key of a run, so that other transactions can queue on it.
     fn make_explicit(&self, run: &Run, key: &LockKey) {
         let mut shard = self.shard(key).lock();
         let queue = shard.entry(key.clone()).or_default();
@@ -206,7 +212,7 @@ impl LockTable {
         }
     }
 
-    /// Whether `start` waits for itself through others. Called with `waits` held.
+    /// Returns true if `start` transitively waits for itself. Must be called with `waits` held.
     fn closes_cycle(&self, waits: &HashMap<u64, Vec<LockKey>>, start: u64) -> bool {
         let mut seen = HashSet::new();
         let mut todo = vec![start];
@@ -230,7 +236,8 @@ impl LockTable {
         false
     }
 
-    /// Those of the ascending `keys` that have an entry. Called with `implicit` held exclusively, so that none gets one meanwhile.
+    /// Returns those of the sorted `keys` that have an explicit entry. Must be called with `implicit` held exclusively,
+    /// so that no entry is added concurrently.
     fn explicit<'a>(&self, space: u64, keys: &[&'a [u8]]) -> BTreeSet<&'a [u8]> {
         let entries: usize = self.shards.iter().map(|shard| shard.lock().len()).sum();
         if entries > keys.len() {
@@ -249,40 +256,40 @@ impl LockTable {
         found
     }
 
-    /// Number of keys that are locked now.
+    /// Returns the number of currently locked keys.
     pub(crate) fn len(&self) -> usize {
         let in_runs: usize = self.implicit.read().runs.values().flatten().map(|run| run.keys.len()).sum();
         in_runs + self.shards.iter().map(|s| s.lock().len()).sum::<usize>()
     }
 }
 
-/// A transaction as the owner of locks. Dropping it gives them back.
+/// The owner of a transaction's locks. Dropping it releases them.
 pub(crate) struct LockOwner {
     table: Arc<LockTable>,
     holder: Holder,
     held: Arc<Mutex<Vec<LockKey>>>,
-    /// What its runs take.
+    /// The memory used by its runs, in bytes.
     run_bytes: AtomicUsize,
-    /// Further locks are kept as ranges.
+    /// True if further locks are recorded as ranges.
     escalated: AtomicBool,
-    /// By numbering, how many locks it has asked for since then.
+    /// The number of locks requested in each lock space since escalation.
     asked: Mutex<HashMap<u64, usize>>,
-    /// It gets no more locks: those that it has are on record.
+    /// True if no more locks may be acquired, because the lock set is written to a prepare record.
     sealed: AtomicBool,
 }
 
 impl LockOwner {
-    /// The transaction's number, unique in the process.
+    /// Returns the transaction's ID, which is unique within the process.
     pub(crate) fn id(&self) -> u64 {
         self.holder.id
     }
 
-    /// The epoch that it belongs to.
+    /// Returns the transaction's epoch.
     pub(crate) fn epoch(&self) -> u64 {
         self.holder.epoch
     }
 
-    /// The owners for whom it waits now.
+    /// Returns the IDs of the owners that this one is waiting for.
     pub(crate) fn blockers(&self) -> Vec<u64> {
         let keys = self.table.waits.lock().get(&self.holder.id).cloned().unwrap_or_default();
         let mut blockers = Vec::new();
@@ -294,10 +301,11 @@ impl LockOwner {
         blockers
     }
 
-    /// Takes a lock. `Ok(false)`: it is held by another, and waiting was not wanted.
+    /// Acquires a lock. Returns `Ok(false)` if another transaction holds it and `wait` is `Never`.
     ///
     /// # Errors
-    /// `LockTimeout`, `Deadlock`: the locks held before stay. `CoordinatorChanged`: they do not. `NoActiveTransaction` once sealed.
+    /// `LockTimeout` or `Deadlock`, after which earlier locks are still held. `CoordinatorChanged`, after which they
+    /// are not. `NoActiveTransaction` once sealed.
     pub(crate) async fn lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<bool> {
         if self.uses_range(space, 1) && self.lock_in_range(space, key, mode)? {
             return Ok(true);
@@ -316,14 +324,15 @@ impl LockOwner {
         }
     }
 
-    /// Whether so many more locks of a numbering are kept as a range. A few rows of another table are not worth keeping others from all between them.
+    /// Counts `keys` more locks in `space` and returns true if they should be recorded as a range. A few rows of
+    /// another table do not justify blocking all keys between them.
     fn uses_range(&self, space: u64, keys: usize) -> bool {
         const FEW: usize = 1000;
         self.escalated.load(Ordering::Relaxed)
             && *self.asked.lock().entry(space).and_modify(|asked| *asked += keys).or_insert(keys) > FEW
     }
 
-    /// Takes a lock by extending a range, if nobody else has to do with the key.
+    /// Acquires a lock by extending a range, provided that no other transaction holds or awaits the key.
     fn lock_in_range(&self, space: u64, key: &[u8], mode: LockMode) -> Result<bool> {
         let mut implicit = self.table.implicit.write();
         self.check()?;
@@ -375,7 +384,7 @@ impl LockOwner {
             queue.waiters.push_front(waiter);
         } else {
             queue.waiters.push_back(waiter);
-            // Listed before it is granted, so that an abandoned wait is cleaned up with the rest.
+            // Record the key before it is granted, so that an abandoned wait is cleaned up with the other locks.
             self.held.lock().push(key.clone());
         }
         Ok(Asked::Queued(receiver, WaitGuard { owner: self, key, ticket, done: false }))
@@ -388,8 +397,8 @@ impl LockOwner {
             if self.table.closes_cycle(&waits, self.holder.id) {
                 drop(waits);
                 return Err(Error::new(ErrorKind::Deadlock, "deadlock detected")
-                    .detail("This transaction and others wait for each other's row locks.")
-                    .hint("Run the transaction again."));
+                    .detail("This transaction and others are waiting for each other's row locks.")
+                    .hint("Retry the transaction."));
             }
         }
         let outcome = match wait {
@@ -407,10 +416,11 @@ impl LockOwner {
             .hint("Another transaction holds a lock on the row. lock_timeout sets how long to wait."))
     }
 
-    /// Takes exclusive locks on many keys, given in ascending order without repetition.
+    /// Acquires exclusive locks on many keys, which must be sorted and distinct. Returns `Ok(false)` if another
+    /// transaction holds one and `wait` is `Never`.
     ///
     /// # Errors
-    /// As [`LockOwner::lock`]; `Ok(false)`: one is held by another, and waiting was not wanted.
+    /// As [`LockOwner::lock`].
     pub(crate) async fn lock_run(&self, space: u64, keys: &[&[u8]], wait: LockWait) -> Result<bool> {
         let contended = {
             let Implicit { runs, ranges } = &mut *self.table.implicit.write();
@@ -447,7 +457,7 @@ impl LockOwner {
         Ok(true)
     }
 
-    /// Keeps further locks as ranges, which take no more memory.
+    /// Records further locks as ranges, which use no additional memory.
     pub(crate) fn escalate(&self) {
         if !self.escalated.load(Ordering::Relaxed) {
             self.restore(ENDS, &self.holder.id.to_be_bytes(), LockMode::Exclusive);
@@ -455,7 +465,7 @@ impl LockOwner {
         }
     }
 
-    /// Gives every lock back and wakes those who waited.
+    /// Releases all locks and wakes their waiters.
     pub(crate) fn release_all(&self) {
         let escalated = self.escalated.swap(false, Ordering::Relaxed);
         if self.run_bytes.swap(0, Ordering::Relaxed) > 0 || escalated {
@@ -473,7 +483,7 @@ impl LockOwner {
         }
     }
 
-    /// Whether it may have more locks.
+    /// Checks that this owner may acquire more locks.
     fn check(&self) -> Result<()> {
         if self.sealed.load(Ordering::Relaxed) {
             return Err(finished());
@@ -482,19 +492,19 @@ impl LockOwner {
         if is_over(self.holder.epoch, newest) { Err(coordinator_changed(self.holder.epoch, newest)) } else { Ok(()) }
     }
 
-    /// Lets it have no more locks.
+    /// Prevents this owner from acquiring more locks.
     pub(crate) fn seal(&self) {
         self.sealed.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it has never had a lock since it last gave all back.
+    /// Returns true if no lock has been requested since the last release.
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes() == 0
     }
 
-    /// The keys that it has locked one by one: numbering, key, mode.
+    /// Returns the individually locked keys as (lock space, key, mode).
     pub(crate) fn single(&self) -> impl Iterator<Item = (u64, Slice, LockMode)> {
-        // Who holds a shard may ask for the list, so not the other way round.
+        // Copy the list first. The lock order is a shard before `held`.
         let keys = self.held.lock().clone();
         keys.into_iter().filter(|key| key.space != ENDS).filter_map(|key| {
             let mode = self.table.shard(&key).lock().get(&key)?.mode(self.holder)?;
@@ -502,39 +512,39 @@ impl LockOwner {
         })
     }
 
-    /// The keys that it has locked in runs, by numbering.
+    /// Returns the keys locked in runs, by lock space.
     pub(crate) fn runs(&self) -> Vec<(u64, SortedMap)> {
         let implicit = self.table.implicit.read();
         let all = implicit.runs.iter().flat_map(|(space, runs)| runs.iter().map(|run| (*space, run)));
         all.filter(|(_, run)| run.owner == self.holder).map(|(space, run)| (space, run.keys.clone())).collect()
     }
 
-    /// The ranges in which it has locked keys.
+    /// Returns the escalated lock ranges.
     pub(crate) fn ranges(&self) -> Vec<LockedRange> {
         self.table.implicit.read().ranges.of(self.holder)
     }
 
-    /// As [`LockOwner::restore`], of one end of a range.
+    /// Like [`LockOwner::restore`], for one end of a range.
     pub(crate) fn restore_range(&self, space: u64, end: &[u8], mode: LockMode) {
         self.escalate();
         self.table.implicit.write().ranges.extend(self.holder, space, end, mode);
     }
 
-    /// Gives it a lock that nobody has one against.
+    /// Grants a lock without checking for conflicts. The caller must ensure that there are none.
     pub(crate) fn restore(&self, space: u64, key: &[u8], mode: LockMode) {
         let key = LockKey { space, key: Slice::new(key) };
         self.table.shard(&key).lock().entry(key.clone()).or_default().hold(self.holder, mode);
         self.held.lock().push(key);
     }
 
-    /// As [`LockOwner::restore`], of a run of keys.
+    /// Like [`LockOwner::restore`], for a run of keys.
     pub(crate) fn restore_run(&self, space: u64, keys: SortedMap) {
         self.run_bytes.fetch_add(keys.bytes(), Ordering::Relaxed);
         let run = Run { owner: self.holder, held: self.held.clone(), keys };
         self.table.implicit.write().runs.entry(space).or_default().push(run);
     }
 
-    /// Bytes of memory that its locks take.
+    /// Returns the memory used by this owner's locks, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.held.lock().len() * LOCK_BYTES + self.run_bytes.load(Ordering::Relaxed)
     }
@@ -546,21 +556,21 @@ impl Drop for LockOwner {
     }
 }
 
-/// The error of whoever asks in the name of an epoch that is over.
+/// Builds the error for a request from a superseded epoch.
 pub(crate) fn coordinator_changed(asked: u64, newest: u64) -> Error {
     Error::new(
         ErrorKind::CoordinatorChanged,
-        format!("epoch {asked} is over: in epoch {newest} another node coordinates the transactions"),
+        format!("epoch {asked} has ended: another node coordinates transactions in epoch {newest}"),
     )
-    .hint("Connect again, and run the transaction again.")
+    .hint("Reconnect and retry the transaction.")
 }
 
-/// The error of a call to a transaction that has ended.
+/// Builds the error for a call on a finished transaction.
 pub(crate) fn finished() -> Error {
     Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
 }
 
-/// Ends a wait, whichever way: granted, timed out, deadlock, or the waiting task was cancelled.
+/// Cleans up a wait on any outcome: grant, timeout, deadlock or cancellation of the waiting task.
 struct WaitGuard<'a> {
     owner: &'a LockOwner,
     key: LockKey,
@@ -587,7 +597,7 @@ impl Drop for WaitGuard<'_> {
         let mut shard = table.shard(&self.key).lock();
         if let Some(queue) = shard.get_mut(&self.key) {
             queue.waiters.retain(|w| w.ticket != self.ticket);
-            // Those behind it may fit now.
+            // The waiters behind this one may now be grantable.
             queue.grant();
             if queue.is_idle() {
                 shard.remove(&self.key);

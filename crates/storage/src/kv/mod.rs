@@ -1,8 +1,8 @@
-//! Transactions over keys and bytes. What the keys and bytes mean is the row layer's business ([`crate::rows`]).
+//! The transactional key-value layer. The row layer ([`crate::rows`]) defines the meaning of keys and values.
 //!
-//! Versions: the LSM tree keeps, per key, every version that an open snapshot can see, and drops the others when it compacts; so
-//! a snapshot of the tree is the multi-version read view, and old versions need no vacuum. A stored value begins with the
-//! timestamp of its commit (8 bytes, little endian), by which versions are compared.
+//! The LSM tree retains every version of a key that an open snapshot can see and drops the others during compaction. A
+//! snapshot of the tree is therefore the MVCC read view, and no vacuum is needed. Each stored value starts with its
+//! commit timestamp (8 bytes, little-endian), which is used to compare versions.
 
 mod bulk;
 mod commit;

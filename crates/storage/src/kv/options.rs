@@ -1,31 +1,35 @@
-//! Limits and sizes of a store. Everything that can grow has a bound here.
+//! The limits and sizes of a store. Every structure that can grow is bounded here.
 
 use std::time::Duration;
 
-/// How a [`super::Store`] is opened.
+/// The options for opening a [`super::Store`].
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// Bytes of the block cache, shared by all sites; fills as blocks are read.
+    /// The size of the block cache shared by all sites, in bytes. It fills as blocks are read.
     pub cache_bytes: u64,
-    /// Bytes of a site's memtable before it is flushed to a table.
+    /// The size in bytes at which a site's memtable is flushed to an SSTable.
     pub memtable_bytes: u64,
-    /// Bytes of journals kept before lagging sites are flushed to let the oldest go. At least 64 MiB.
+    /// The total journal size in bytes above which lagging sites are flushed so that the oldest journal can be deleted.
+    /// At least 64 MiB.
     pub journal_bytes: u64,
-    /// Threads that flush and compact.
+    /// The number of flush and compaction threads.
     pub workers: usize,
-    /// Bytes that the writes and locks of one transaction may take in memory.
+    /// The memory limit for the writes and locks of one transaction, in bytes.
     pub transaction_bytes: usize,
-    /// Bytes that the writes and locks of all prepared transactions may take in memory before no more are prepared.
+    /// The memory limit for the writes and locks of all prepared transactions, in bytes. Further prepares fail above
+    /// it.
     pub prepared_bytes: usize,
-    /// New keys at one site from which a transaction's part goes into tables of its own: below, two more syncs and a table do not pay.
+    /// The number of new keys on one site from which they are ingested as SSTables. Below it, the two extra syncs and
+    /// the SSTable cost more than they save.
     pub bulk_keys: usize,
-    /// Bytes of writes that wait for the committer before further commits wait for their turn.
+    /// The maximum size of the writes in one commit round, in bytes. Further commits wait for the next round.
     pub group_bytes: usize,
-    /// Free bytes below which commits are refused (a determinate error) rather than run into a full disk.
+    /// The free disk space in bytes below which commits fail with a determinate error, to avoid filling the disk.
     pub disk_reserve: u64,
-    /// How long a commit with `synchronous_commit = off` may stay undurable.
+    /// The maximum time for which a commit with `synchronous_commit = off` may remain unsynced.
     pub sync_interval: Duration,
-    /// For tests in virtual time ([`tokio::time::pause`]): while the committer works, that stands still.
+    /// For tests in virtual time ([`tokio::time::pause`]). If true, virtual time does not advance while the committer
+    /// is working.
     pub virtual_time: bool,
 }
 

@@ -1,9 +1,11 @@
-//! Transactions that are prepared: what they have done can be committed or undone whenever their coordinator says so, also after a crash.
+//! Prepared transactions, which can be committed or rolled back whenever their transaction coordinator decides, even
+//! after a crash.
 //!
 //! Invariants:
-//! * What [`PreparedSet`] holds is what [`super::record`] has on disk, or will have with the round under way. Nothing can refuse its commit:
-//!   it was validated, it keeps its locks, what it has read stays as it was ([`super::reads`]), and room on the disk is kept free for it.
-//! * A prepared transaction outlives the epoch that it was prepared in: the next coordinator decides about it.
+//! * The contents of [`PreparedSet`] match what [`super::record`] has on disk, or will have after the current round.
+//! * The commit of a prepared transaction cannot be rejected. It has been validated, it holds its locks, its read set
+//!   is protected ([`super::reads`]), and disk space is reserved for it.
+//! * A prepared transaction outlives its epoch, and the next coordinator resolves it.
 
 use super::locks::LockOwner;
 use super::reads::ReadSet;
@@ -12,48 +14,48 @@ use atoll_model::{Error, ErrorKind, Result};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// Bytes of a name at most.
+/// The maximum length of a name, in bytes.
 const MAX_NAME: usize = 200;
 
 /// A prepared transaction.
 pub(crate) struct Prepared {
-    /// When it was prepared: microseconds since 1970.
+    /// The time at which it was prepared, in microseconds since the Unix epoch.
     pub(crate) since: u64,
     pub(crate) writes: WriteSet,
-    /// What it has read, if it is serializable.
+    /// The read set, if the transaction is serializable.
     pub(crate) reads: Option<ReadSet>,
     pub(crate) locks: Arc<LockOwner>,
-    /// Bytes of memory that it took when it was prepared.
+    /// The memory that it used when it was prepared, in bytes.
     pub(crate) bytes: usize,
-    /// Pieces of its record before the last one.
+    /// The number of pieces in its record, excluding the last.
     pub(crate) pieces: u32,
 }
 
 impl Prepared {
-    /// One of which there is no record yet.
+    /// Creates a prepared transaction whose record has not been written yet.
     pub(crate) fn new(since: u64, writes: WriteSet, reads: Option<ReadSet>, locks: Arc<LockOwner>) -> Prepared {
         let bytes = writes.bytes() + locks.bytes();
         Prepared { since, writes, reads, locks, bytes, pieces: 0 }
     }
 }
 
-/// What everybody may know of a prepared transaction.
+/// The summary of a prepared transaction that is shared with other threads.
 pub(crate) struct Listed {
     /// As [`Prepared::since`].
     pub(crate) since: u64,
-    /// In which it has written.
+    /// The fragments that it has written.
     pub(crate) fragments: Vec<u32>,
 }
 
 impl Listed {
     pub(crate) fn of(prepared: &Prepared) -> Listed {
-        // Whoever writes rows counts them, also where their number stays the same.
+        // Every written fragment has a size delta, even if its row count is unchanged.
         let fragments = prepared.writes.deltas().keys().map(|(_, fragment)| *fragment).collect();
         Listed { since: prepared.since, fragments }
     }
 }
 
-/// The prepared transactions of a store. The committer alone has it.
+/// The prepared transactions of a store, owned by the committer.
 #[derive(Default)]
 pub(crate) struct PreparedSet {
     by_name: HashMap<Arc<str>, Prepared>,
@@ -75,12 +77,12 @@ impl PreparedSet {
         self.by_name.iter()
     }
 
-    /// Bytes that all of them take, in memory and in temporary files.
+    /// Returns their total size in bytes, in memory and in temporary files.
     pub(crate) fn size(&self) -> u64 {
         self.bytes as u64 + self.spilled
     }
 
-    /// Takes another, unless all would take more than `limit` bytes.
+    /// Adds a transaction unless the total memory would exceed `limit` bytes.
     ///
     /// # Errors
     /// `DuplicateObject`, `OutOfMemory`.
@@ -88,7 +90,7 @@ impl PreparedSet {
         if self.by_name.contains_key(name) {
             return Err(Error::new(
                 ErrorKind::DuplicateObject,
-                format!("a transaction is prepared under the name \"{name}\" already"),
+                format!("transaction identifier \"{name}\" is already in use"),
             ));
         }
         if self.bytes + prepared.bytes > limit {
@@ -97,7 +99,8 @@ impl PreparedSet {
                 format!("prepared transactions exceed the limit of {} MB", limit >> 20),
             )
             .hint(
-                "Transactions stay prepared while their coordinator cannot be reached. End those that are in doubt.",
+                "Transactions remain prepared while their coordinator is unreachable. Resolve the in-doubt \
+transactions.",
             ));
         }
         self.bytes += prepared.bytes;
@@ -115,24 +118,24 @@ impl PreparedSet {
         Some(prepared)
     }
 
-    /// Whether one of them has read what these writes change.
+    /// Returns true if a prepared transaction has read something that `writes` changes.
     pub(crate) fn have_read(&self, writes: &WriteSet) -> bool {
         self.serializable > 0
             && self.by_name.values().filter_map(|one| one.reads.as_ref()).any(|reads| reads.conflicts_with(writes))
     }
 
-    /// Whether one of them writes what these reads have seen.
+    /// Returns true if a prepared transaction writes something in `reads`.
     pub(crate) fn change(&self, reads: &ReadSet) -> bool {
         self.by_name.values().any(|one| reads.conflicts_with(&one.writes))
     }
 
-    /// The numbers of the owners of their locks.
+    /// Returns the IDs of the prepared transactions' lock owners.
     pub(crate) fn owners(&self) -> HashSet<u64> {
         self.by_name.values().map(|one| one.locks.id()).collect()
     }
 }
 
-/// Checks the name of a transaction that is to be prepared.
+/// Validates the name of a transaction that is about to be prepared.
 ///
 /// # Errors
 /// `InvalidParameterValue`.
@@ -142,6 +145,6 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
     }
     Err(Error::new(
         ErrorKind::InvalidParameterValue,
-        format!("the name of a prepared transaction has from 1 to {MAX_NAME} bytes, none of them zero"),
+        format!("prepared transaction name must be 1 to {MAX_NAME} bytes long and contain no zero bytes"),
     ))
 }

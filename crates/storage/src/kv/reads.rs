@@ -1,24 +1,30 @@
-//! Serializability by backward validation (optimistic concurrency control; Özsu & Valduriez, section 5.3.3; Härder 1984).
+//! Serializability by backward validation (optimistic concurrency control; Özsu & Valduriez, section 5.3.3; Härder
+//! 1984).
 //!
-//! A serializable transaction T reads one snapshot, taken at timestamp s, and records what it read: keys, and ranges for scans.
-//! When T commits with writes, the committer (one thread, which orders all commits) looks at every commit C with s < ts(C),
-//! whatever C's isolation level. If C wrote something that T read, T fails with 40001; otherwise T gets the next timestamp.
+//! A serializable transaction T reads one snapshot, taken at timestamp s, and records the keys and ranges that it
+//! reads. When T commits with writes, the committer (a single thread that orders all commits) examines every commit C
+//! with s < ts(C), regardless of C's isolation level. If C wrote something that T read, T fails with 40001. Otherwise T
+//! gets the next timestamp.
 //!
-//! **Claim**: the committed serializable transactions are equivalent to their execution one after the other in the order of their
-//! timestamps, read-only ones standing at their snapshot. **Proof**: let T commit at t. Everything T read was read from the
-//! snapshot s, that is from the state after all commits ≤ s. No commit in (s, t) wrote any key or range that T read, so the same
-//! reads from the state after all commits < t give the same results (ranges cover the keys that were *not* there, so phantoms
-//! are included). So T's effect equals that of running T alone at t. A read-only transaction reads exactly the state after all
-//! commits ≤ s, so it may stand right after s, and no validation is needed; Fekete's read-only anomaly cannot occur because every
-//! writer is already serialised at its own timestamp. By induction over t the history is serial. ∎
+//! **Claim**: the committed serializable transactions are equivalent to their serial execution in timestamp order, with
+//! read-only transactions placed at their snapshot.
 //!
-//! A **prepared** transaction T is validated when it is prepared, and commits later, at a t that its coordinator chooses. The claim holds
-//! as well, since still no commit in (s, t) wrote anything that T read. Up to the preparation that was validated. After it, such a commit is
-//! not let pass (40001, whatever its isolation level); it cannot be the end of another prepared transaction P either, which nothing could
-//! refuse: of T and P, whichever was to be prepared second was refused. What T read is on record, so all this outlives a crash.
+//! **Proof**: let T commit at t. T read from snapshot s, which is the state after all commits ≤ s. No commit in (s, t)
+//! wrote any key or range that T read, so the same reads return the same results in the state after all commits < t.
+//! Ranges also cover absent keys, so this includes phantoms. T therefore has the same effect as if it ran alone at t. A
+//! read-only transaction reads exactly the state after all commits ≤ s, so it can be placed directly after s and needs
+//! no validation. Fekete's read-only anomaly cannot occur, because every writer is already serialized at its own
+//! timestamp. By induction over t, the history is serial. ∎
 //!
-//! Recording may be coarser than what was read (a bound on memory turns many ranges into "the whole site"), which can only abort
-//! more. Forgetting old commits (a bound on [`History`]) is answered by aborting whoever would need them.
+//! A **prepared** transaction T is validated when it is prepared, and commits later at a time t that its coordinator
+//! chooses. The claim still holds, because no commit in (s, t) wrote anything that T read. Validation ensures this up
+//! to the prepare. After that, any such commit fails with 40001, regardless of its isolation level. It cannot be the
+//! commit of another prepared transaction P, which could not be rejected, because the later prepare of T and P would
+//! have failed. T's read set is part of its durable record, so this also holds after a crash.
+//!
+//! The read set may be coarser than the actual reads, because a memory limit replaces many ranges with the whole site.
+//! This can only cause additional aborts. When the bounded [`History`] evicts old commits, transactions that would need
+//! them are aborted.
 
 use super::store::Space;
 use super::writes::{Part, WriteSet};
@@ -27,11 +33,12 @@ use fjall::Slice;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Bound;
 
-/// Keys and ranges that a transaction may record at one site before it is taken to have read the whole site.
+/// The number of keys (and below, of ranges) that a transaction may record for one site before it is treated as having
+/// read the whole site.
 const MAX_KEYS: usize = 100_000;
 const MAX_RANGES: usize = 1_000;
 
-/// Keys of recent commits that are remembered.
+/// The maximum number of keys in the commit history.
 const MAX_HISTORY: usize = 1_000_000;
 
 /// A range of keys.
@@ -44,7 +51,7 @@ struct SpaceReads {
     ranges: Vec<Range>,
 }
 
-/// What a serializable transaction has read.
+/// The read set of a serializable transaction.
 #[derive(Default)]
 pub(crate) struct ReadSet {
     spaces: HashMap<u32, SpaceReads>,
@@ -68,7 +75,7 @@ impl ReadSet {
         }
     }
 
-    /// By site, the keys and ranges that it has read.
+    /// Returns the keys and ranges that were read, by site.
     pub(crate) fn sites(
         &self,
     ) -> impl Iterator<Item = (u32, impl Iterator<Item = &Slice>, impl Iterator<Item = &Range>)> {
@@ -84,7 +91,7 @@ impl ReadSet {
         })
     }
 
-    /// Whether it read something that `writes` changes.
+    /// Returns true if `writes` changes anything in this read set.
     pub(crate) fn conflicts_with(&self, writes: &WriteSet) -> bool {
         writes.parts().iter().any(|part| {
             // A load counts as a write of the whole site.
@@ -114,12 +121,13 @@ fn contains((lower, upper): &Range, key: &[u8]) -> bool {
     })
 }
 
-/// Which keys recent commits wrote. Owned by the committer alone; kept only while a serializable transaction is open.
+/// The keys written by recent commits. Owned by the committer and maintained only while a serializable transaction is
+/// open.
 #[derive(Default)]
 pub(crate) struct History {
     commits: VecDeque<(u64, Vec<(u32, Slice)>)>,
     keys: usize,
-    /// Commits up to this timestamp are not remembered.
+    /// Commits up to this timestamp have been evicted.
     floor: u64,
 }
 
@@ -143,14 +151,14 @@ impl History {
         }
     }
 
-    /// Forgets everything: nobody who is open now needs commits up to `timestamp`.
+    /// Discards the history up to `timestamp`. Transactions with an older snapshot then fail validation.
     pub(crate) fn clear(&mut self, timestamp: u64) {
         self.commits.clear();
         self.keys = 0;
         self.floor = timestamp;
     }
 
-    /// Checks a transaction that read at `snapshot` against the commits after it.
+    /// Validates a transaction that read at `snapshot` against all later commits.
     ///
     /// # Errors
     /// `SerializationFailure`.
@@ -166,7 +174,7 @@ impl History {
     }
 }
 
-/// The error of a transaction that cannot be put into a serial order.
+/// Builds the error for a transaction that cannot be serialized.
 pub(crate) fn serialization_failure() -> Error {
     Error::new(
         ErrorKind::SerializationFailure,

@@ -1,9 +1,12 @@
-//! The durable form of a prepared transaction: what it has written, read and locked, as entries one behind the other, cut into pieces.
+//! The durable record of a prepared transaction: its writes, reads and locks, stored as a sequence of entries that is
+//! split into pieces.
 //!
-//! A piece is a magic number, the format's version, a CRC-32 of what follows, and entries. No entry is cut, so a piece is longer than
-//! [`PIECE`] by one entry at most. The last piece goes into the batch that prepares the transaction; those before it are written ahead, one
-//! by one, so that a large transaction takes no more memory for being written down. Without its last piece a record counts for nothing: a crash
-//! came before the transaction was prepared, and [`load`] removes the rest.
+//! A piece consists of a magic number, the format version, a CRC-32 of the remainder, and entries. Entries are never
+//! split, so a piece exceeds [`PIECE`] by at most one entry.
+//!
+//! The last piece is part of the batch that prepares the transaction. Earlier pieces are written ahead one at a time,
+//! so recording a large transaction needs no additional memory. A record without its last piece is invalid: the
+//! transaction was not prepared before a crash, and [`load`] removes the remaining pieces.
 
 use super::commit::wait_for_flushes;
 use super::error::tree_error;
@@ -24,37 +27,38 @@ const MAGIC: &[u8; 4] = b"ATPT";
 const FORMAT: u32 = 1;
 const HEADER: usize = 12;
 
-/// Bytes from which a piece is closed.
+/// The size in bytes at which a piece is closed.
 const PIECE: usize = 1 << 20;
 
-/// The number of the last piece, so that it is read behind all others.
+/// The number of the last piece, chosen so that it sorts after all others.
 const LAST: u32 = u32::MAX;
 
-/// What an entry says. Each has a number, a key and a payload, which mean what is said here; what is not mentioned is empty.
+/// Entry types. Each entry has a number, a key and a payload, whose meanings are given here. Fields that are not
+/// mentioned are empty.
 mod tag {
-    /// The entries that follow are about the site with the name `key`.
+    /// The following entries refer to the site named `key`.
     pub(super) const SITE: u8 = 1;
-    /// `key` gets `payload`. Number 1: of this key no committed version exists.
+    /// Sets `key` to `payload`. The number is 1 if the key has no committed version.
     pub(super) const PUT: u8 = 2;
-    /// `key` is deleted. The number as above.
+    /// Deletes `key`. The number is as for `PUT`.
     pub(super) const DELETE: u8 = 3;
-    /// The fragment with this number gains rows and bytes: two numbers in `payload`.
+    /// A size change of the fragment with this number. `payload` holds the row and byte deltas.
     pub(super) const SIZE: u8 = 4;
     /// `key` was read.
     pub(super) const READ: u8 = 5;
-    /// What lies between `key` and `payload` was read. The number says what kinds of bounds they are.
+    /// The range from `key` to `payload` was read. The number encodes the kinds of the two bounds.
     pub(super) const READ_RANGE: u8 = 6;
-    /// `key` of the numbering is locked shared.
+    /// A shared lock on `key` in the lock space with this number.
     pub(super) const LOCK_SHARED: u8 = 7;
-    /// `key` of the numbering is locked exclusively.
+    /// An exclusive lock on `key` in the lock space with this number.
     pub(super) const LOCK_EXCLUSIVE: u8 = 8;
-    /// As above, in a run.
+    /// Like `LOCK_EXCLUSIVE`, held as part of a run.
     pub(super) const LOCK_RUN: u8 = 9;
-    /// The end of the record: when it was prepared; in `payload` the number of pieces before this one.
+    /// The end of the record. The number is the prepare time, and `payload` is the number of preceding pieces.
     pub(super) const END: u8 = 10;
-    /// Any key of the numbering from `key` to `payload` may be locked shared.
+    /// A shared range lock from `key` to `payload` in the lock space with this number.
     pub(super) const RANGE_SHARED: u8 = 11;
-    /// As above, exclusively.
+    /// Like `RANGE_SHARED`, but exclusive.
     pub(super) const RANGE_EXCLUSIVE: u8 = 12;
 }
 
@@ -65,7 +69,7 @@ struct Entry<'a> {
     payload: &'a [u8],
 }
 
-/// Bytes of an entry before its key.
+/// The size of an entry's header, in bytes.
 const ENTRY: usize = 17;
 
 impl Entry<'_> {
@@ -78,7 +82,7 @@ impl Entry<'_> {
         out.extend_from_slice(self.payload);
     }
 
-    /// The first entry, and what is behind it.
+    /// Parses the first entry and returns it with the remaining bytes.
     fn read(bytes: &[u8]) -> Option<(Entry<'_>, &[u8])> {
         let (head, rest) = bytes.split_at_checked(ENTRY)?;
         let length = |at: usize| Some(u32::from_le_bytes(head.get(at..at + 4)?.try_into().ok()?) as usize);
@@ -89,7 +93,7 @@ impl Entry<'_> {
     }
 }
 
-/// The place of a piece. Names have no zero byte, so the pieces of one lie together.
+/// Returns the storage key of a piece. Names contain no zero byte, so the pieces of one record are contiguous.
 fn place(name: &str, piece: u32) -> Slice {
     Slice::from([name.as_bytes(), b"\0", &piece.to_be_bytes()].concat())
 }
@@ -98,7 +102,7 @@ fn place(name: &str, piece: u32) -> Slice {
 struct Writer<'a> {
     shared: &'a Shared,
     name: &'a str,
-    /// Pieces that are written.
+    /// The number of pieces written so far.
     pieces: u32,
     piece: Vec<u8>,
 }
@@ -110,7 +114,7 @@ impl Writer<'_> {
             let piece = self.close();
             let records = &self.shared.records;
             wait_for_flushes(&self.shared.db, records)?;
-            // The journal is synced with the last piece, and what is before that in it, too.
+            // No sync is needed, because syncing the last piece also syncs everything before it in the journal.
             let mut batch = OwnedWriteBatch::with_capacity(self.shared.db.clone(), 1);
             batch.insert(records, place(self.name, self.pieces), piece);
             batch.commit()?;
@@ -119,7 +123,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// The piece with its header; the next one begins.
+    /// Returns the current piece with its header filled in, and starts the next one.
     fn close(&mut self) -> Slice {
         let checksum = crc32fast::hash(&self.piece[HEADER..]);
         self.piece[..4].copy_from_slice(MAGIC);
@@ -185,7 +189,7 @@ impl Writer<'_> {
     }
 
     fn site(&mut self, index: u32) -> fjall::Result<()> {
-        // An index is given when a space is opened, and spaces stay.
+        // Indexes are assigned when a space is opened, and spaces are never removed.
         let space = self.shared.spaces.read().get(index as usize).cloned();
         space.map_or(Ok(()), |space| self.add(tag::SITE, 0, space.name.as_bytes(), &[]))
     }
@@ -208,7 +212,7 @@ fn bound_of(kind: u64, key: &[u8]) -> Option<Bound<Slice>> {
     }
 }
 
-/// Writes the record of a transaction, the last piece of it into a batch.
+/// Writes the record of a transaction, adding its last piece to `batch`.
 pub(crate) fn write(
     shared: &Shared,
     name: &str,
@@ -228,24 +232,24 @@ pub(crate) fn write(
     Ok(())
 }
 
-/// Adds the removal of a record, of so many pieces and the last one, to a batch.
+/// Adds the removal of a record to `batch`. `pieces` excludes the last piece.
 pub(crate) fn remove(shared: &Shared, name: &str, pieces: u32, batch: &mut OwnedWriteBatch) {
     for piece in (1..=pieces).chain([LAST]) {
         batch.remove(&shared.records, place(name, piece));
     }
 }
 
-/// Reads all records and takes the locks that are in them.
+/// Loads all records and reacquires their locks.
 ///
 /// # Errors
-/// `DataCorrupted` and `NotSupported`, with the transaction's name; those of files.
+/// `DataCorrupted` or `NotSupported`, with the transaction's name, or an I/O error.
 pub(crate) fn load(shared: &Shared) -> Result<PreparedSet> {
     let reading = |e| tree_error("reading prepared transactions in", &shared.dir, &e);
     let mut found = PreparedSet::default();
     let mut open: Option<Reader<'_>> = None;
     for entry in shared.records.iter() {
         let (place, piece) = entry.into_inner().map_err(reading)?;
-        let (name, number) = parse_place(&place).ok_or_else(|| damaged(shared, "", "it has no name"))?;
+        let (name, number) = parse_place(&place).ok_or_else(|| damaged(shared, "", "invalid record key"))?;
         let mut reader = match open.take() {
             Some(reader) if reader.name == name => reader,
             cut_short => {
@@ -282,14 +286,14 @@ fn damaged(shared: &Shared, name: &str, why: &str) -> Error {
 struct Reader<'a> {
     shared: &'a Shared,
     name: String,
-    /// Pieces that were read.
+    /// The number of pieces read so far.
     pieces: u32,
     site: Option<Arc<Space>>,
     writes: WriteSet,
     reads: Option<ReadSet>,
     locks: LockOwner,
     runs: HashMap<u64, SortedMap>,
-    /// When it was prepared, and the number of pieces that there were.
+    /// The prepare time and the piece count from the `END` entry.
     end: Option<(u64, u32)>,
 }
 
@@ -302,7 +306,7 @@ impl<'a> Reader<'a> {
             site: None,
             writes: WriteSet::default(),
             reads: None,
-            // It asks for no more, so its epoch does not matter.
+            // This owner requests no further locks, so its epoch is irrelevant.
             locks: shared.locks.owner(0),
             runs: HashMap::new(),
             end: None,
@@ -317,14 +321,15 @@ impl<'a> Reader<'a> {
         self.pieces += 1;
         let (header, mut rest) = piece.split_at_checked(HEADER).ok_or_else(|| self.damaged("a piece is too short"))?;
         if &header[..4] != MAGIC {
-            return Err(self.damaged("a piece does not begin as it should"));
+            return Err(self.damaged("a piece has an invalid magic number"));
         }
         let word = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         if word(4) != FORMAT {
             return Err(Error::new(
                 ErrorKind::NotSupported,
                 format!(
-                    "the record of the prepared transaction \"{}\" in {} has format {}, this version of Atoll reads format {FORMAT}",
+                    "the record of the prepared transaction \"{}\" in {} has format {}, but this version of Atoll \
+supports format {FORMAT}",
                     self.name,
                     self.shared.dir.display(),
                     word(4),
@@ -337,13 +342,13 @@ impl<'a> Reader<'a> {
         }
         while !rest.is_empty() {
             let entry;
-            (entry, rest) = Entry::read(rest).ok_or_else(|| self.damaged("an entry is cut off"))?;
-            self.entry(&entry)?.ok_or_else(|| self.damaged("an entry makes no sense"))?;
+            (entry, rest) = Entry::read(rest).ok_or_else(|| self.damaged("an entry is truncated"))?;
+            self.entry(&entry)?.ok_or_else(|| self.damaged("an entry is invalid"))?;
         }
         Ok(())
     }
 
-    /// Takes an entry in; `None`: there is no such entry.
+    /// Applies an entry. Returns `None` if it is invalid.
     fn entry(&mut self, entry: &Entry<'_>) -> Result<Option<()>> {
         let Entry { tag, number, key, payload } = *entry;
         match (tag, &self.site) {
@@ -383,9 +388,9 @@ impl<'a> Reader<'a> {
     fn last(mut self, piece: &[u8]) -> Result<(Arc<str>, Prepared)> {
         let before = self.pieces;
         self.piece(piece)?;
-        let Some((since, pieces)) = self.end else { return Err(self.damaged("it has no end")) };
+        let Some((since, pieces)) = self.end else { return Err(self.damaged("the end marker is missing")) };
         if pieces != before {
-            return Err(self.damaged(&format!("of {pieces} pieces {before} are there")));
+            return Err(self.damaged(&format!("expected {pieces} pieces but found {before}")));
         }
         for (numbering, keys) in self.runs {
             self.locks.restore_run(numbering, keys);
@@ -394,9 +399,9 @@ impl<'a> Reader<'a> {
         Ok((self.name.into(), Prepared { pieces, ..prepared }))
     }
 
-    /// Removes what is there of a record without an end.
+    /// Removes the pieces of an incomplete record.
     fn discard(self) -> fjall::Result<()> {
-        tracing::warn!(transaction = self.name, "removing what a crash left of a transaction that was being prepared");
+        tracing::warn!(transaction = self.name, "removing incomplete prepare record left by a crash");
         let db = self.shared.db.clone();
         let mut batch = OwnedWriteBatch::with_capacity(db, 1).durability(Some(PersistMode::SyncAll));
         remove(self.shared, &self.name, self.pieces, &mut batch);

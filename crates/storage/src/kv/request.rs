@@ -1,7 +1,8 @@
-//! What the committer is asked to do, and the queue in which that waits for its turn.
+//! Requests to the committer, and the queue in which they wait.
 //!
-//! Invariant: a request is answered once, and with `Ok` only when what it asked for is durable (unless it did not want to wait for that) and
-//! visible. Its transaction's locks are given back before, except those of one that is prepared now.
+//! Invariant: each request gets exactly one reply. The reply is `Ok` only once the request's effects are visible and,
+//! unless it is an asynchronous commit, durable. The transaction's locks are released before the reply, except after a
+//! successful prepare.
 
 use super::locks::LockOwner;
 use super::reads::ReadSet;
@@ -12,34 +13,34 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// What becomes of a transaction.
+/// The operation that a request performs.
 pub(crate) enum Task {
-    /// Its writes are committed.
+    /// Commits the transaction's writes.
     Commit,
-    /// They are kept under this name, with its reads and locks.
+    /// Prepares the transaction under this name, retaining its writes, reads and locks.
     Prepare(Arc<str>),
-    /// The prepared one of this name ends.
+    /// Commits or rolls back the prepared transaction with this name.
     Finish { name: Arc<str>, commit: bool },
-    /// There is none: the epoch of `locks` begins.
+    /// Begins the epoch of the request's `locks`. No transaction is involved.
     Admit,
 }
 
-/// A task, with what the transaction has done. The epoch in whose name it is asked is that of `locks`.
+/// A task and the state of its transaction. The request's epoch is that of `locks`.
 pub(crate) struct Request {
     pub(crate) task: Task,
     pub(crate) writes: WriteSet,
-    /// Snapshot and reads of a serializable transaction.
+    /// The snapshot timestamp and read set of a serializable transaction.
     pub(crate) reads: Option<(u64, ReadSet)>,
-    /// Whether a commit waits for the disk. Everything else does.
+    /// True if a commit must wait for fsync. All other tasks always wait.
     pub(crate) durable: bool,
-    /// Whether a commit may take most of the room that is kept free on the disk.
+    /// True if the commit may use most of the disk reserve.
     pub(crate) uses_reserve: bool,
     pub(crate) locks: Arc<LockOwner>,
     pub(crate) reply: oneshot::Sender<Result<u64>>,
 }
 
 impl Request {
-    /// The name that a prepared transaction gets or had.
+    /// Returns the name of the prepared transaction that the request creates or finishes.
     pub(crate) fn name(&self) -> Option<&Arc<str>> {
         match &self.task {
             Task::Prepare(name) | Task::Finish { name, .. } => Some(name),
@@ -51,12 +52,12 @@ impl Request {
         if result.is_err() || !matches!(self.task, Task::Prepare(_)) {
             self.locks.release_all();
         }
-        // Nobody waits any more when the client has gone; the commit stands.
+        // The receiver is gone if the client has disconnected. The commit remains in effect.
         let _ = self.reply.send(result);
     }
 }
 
-/// Requests that wait for the committer.
+/// The requests that are waiting for the committer.
 #[derive(Default)]
 pub(crate) struct Queue {
     pub(crate) waiting: VecDeque<Request>,
@@ -64,30 +65,30 @@ pub(crate) struct Queue {
 }
 
 impl Shared {
-    /// Hands a request to the committer and waits for its answer: the timestamp at which it was carried out. Dropping the future does not
-    /// take the request back.
+    /// Submits a request to the committer and returns the timestamp at which it was executed. Dropping the future does
+    /// not cancel the request.
     ///
     /// # Errors
-    /// The committer's; `StatementCompletionUnknown` (indeterminate) if it stopped on the way.
+    /// Any error from the committer, or `StatementCompletionUnknown` (indeterminate) if it stopped before replying.
     pub(crate) async fn ask(&self, request: impl FnOnce(oneshot::Sender<Result<u64>>) -> Request) -> Result<u64> {
         let (reply, answer) = oneshot::channel();
         self.submit(request(reply));
         let stopped = || {
-            Error::new(ErrorKind::StatementCompletionUnknown, "the committer stopped: the commit's outcome is unknown")
+            Error::new(ErrorKind::StatementCompletionUnknown, "commit outcome is unknown because the committer stopped")
                 .indeterminate()
         };
         if self.options.virtual_time {
-            // Of other threads, virtual time waits for tokio's own only.
+            // Virtual time only waits for tokio's own threads, so block on one of those.
             let answer = tokio::task::spawn_blocking(|| answer.blocking_recv());
             return answer.await.ok().and_then(|answer| answer.ok()).unwrap_or_else(|| Err(stopped()));
         }
         answer.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// As [`Shared::ask`], for what does not end a transaction that is open.
+    /// Like [`Shared::ask`], for a task that does not belong to an open transaction.
     ///
     /// # Errors
-    /// As there.
+    /// As [`Shared::ask`].
     pub(crate) async fn ask_alone(&self, task: Task, epoch: u64) -> Result<u64> {
         let (writes, locks) = (WriteSet::default(), Arc::new(self.locks.owner(epoch)));
         self.ask(|reply| Request { task, writes, reads: None, durable: false, uses_reserve: false, locks, reply }).await

@@ -1,7 +1,7 @@
-//! A scan: the snapshot's keys in order, with a transaction's own writes merged over them.
+//! Range scans that merge a transaction's own writes over its snapshot, in key order.
 //!
-//! Invariant: of two entries with one key the own write wins, and an own delete hides the committed value. The scan owns what it
-//! reads from, so it can outlive the transaction and move to another thread.
+//! Invariant: for equal keys the transaction's own write wins, and its own delete hides the committed value. A scan
+//! owns its sources, so it can outlive the transaction and move to another thread.
 
 use super::error::tree_error;
 use super::load::Merge;
@@ -21,12 +21,12 @@ pub struct Scan {
     base: fjall::Iter,
     reverse: bool,
     own: Option<Peekable<Merge>>,
-    /// A committed entry that was read ahead of the own writes before it.
+    /// A committed entry that was read ahead, while the transaction's own earlier keys are returned.
     ahead: Option<(Slice, Slice)>,
     base_ended: bool,
 }
 
-/// Whether a range holds nothing for sure.
+/// Returns true if the bounds show that the range is empty.
 fn is_empty(range: &(Bound<&Slice>, Bound<&Slice>)) -> bool {
     match range {
         (Bound::Included(l), Bound::Included(u)) => l > u,
@@ -39,8 +39,8 @@ fn bytes(bound: &Bound<Slice>) -> Bound<&[u8]> {
     bound.as_ref().map(|key| key.as_ref())
 }
 
-/// A bound that the tree takes (it panics at keys that are too long to be there): the longest part of such a bound is a bound of the
-/// same keys, since of them none is longer, and so none lies between the part and the whole.
+/// Converts a lower bound to one that the tree accepts, because it panics on keys longer than the maximum. Truncating
+/// the bound selects the same keys, since no stored key can sort between the truncated and the full bound.
 pub(crate) fn lower_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
     match bound {
         Bound::Included(key) | Bound::Excluded(key) if key.len() > MAX_KEY => {
@@ -50,7 +50,7 @@ pub(crate) fn lower_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
     }
 }
 
-/// As [`lower_bound`], at the other end.
+/// Like [`lower_bound`], for an upper bound.
 pub(crate) fn upper_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
     match bound {
         Bound::Included(key) | Bound::Excluded(key) if key.len() > MAX_KEY => {
@@ -72,7 +72,7 @@ impl Scan {
         let empty = is_empty(&(lower.as_ref(), upper.as_ref()));
         let own = own.map(|own| own.load.range(own.map.clone(), bytes(&lower), bytes(&upper), reverse).peekable());
         let base = if empty {
-            // The tree does not promise to take inverted bounds; this is a range that it does, and it is not read.
+            // The tree may not accept inverted bounds, so use a valid placeholder range that is never read.
             snapshot.snapshot.range(&space.keyspace, Slice::new(b"")..=Slice::new(b""))
         } else {
             snapshot.snapshot.range(&space.keyspace, (lower, upper))

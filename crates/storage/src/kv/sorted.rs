@@ -1,52 +1,52 @@
-//! An ordered map of byte strings for very many entries that mostly come in key order: slotted pages, as engines keep them on disk,
-//! under a flat directory.
+//! An ordered map of byte strings, optimized for very many entries that arrive mostly in key order. It consists of
+//! slotted pages under a flat directory.
 //!
-//! A load keeps each of its rows here until it commits. So an entry costs its bytes and a slot, without an allocation of its own,
-//! and an entry behind the one written last is appended after two comparisons. Elsewhere an entry is found by binary search, first
-//! among pages, then among a page's slots; to come between others it moves slots, not records.
+//! A load holds all of its rows here until it commits. An entry therefore costs only its bytes and a slot, with no
+//! separate allocation, and appending after the last written entry takes two comparisons. Other positions are found by
+//! binary search over the pages and then over a page's slots. Inserting in the middle moves slots but not records.
 //!
-//! Invariants: no page is empty; keys ascend from slot to slot and from page to page; the records of a page take at most [`PAGE`]
-//! bytes unless there is one record only.
+//! Invariants: no page is empty. Keys ascend within and across pages. A page's records take at most [`PAGE`] bytes
+//! unless it has only one record.
 
 use fjall::Slice;
 use std::mem;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-/// Bytes of records in a page: some hundred small rows.
+/// The capacity of a page in record bytes, enough for a few hundred small rows.
 const PAGE: usize = 16 << 10;
 
-/// Length that stands for no payload.
+/// The payload length that means no payload.
 const NOTHING: u32 = u32::MAX;
 
-/// Longest payload of an entry.
+/// The maximum payload length.
 pub(crate) const MAX_PAYLOAD: usize = NOTHING as usize - 1;
 
 /// A key and its payload.
 pub(crate) type Entry<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// Where a record is: the key, and behind it the payload.
+/// The location of a record, which consists of the key followed by the payload.
 #[derive(Clone, Copy)]
 struct Slot {
-    /// What follows in the key on what all of the page's keys begin with: most comparisons need no more of it.
+    /// The first key bytes after the page's common prefix. They decide most comparisons.
     head: u32,
     start: u32,
     payload: u32,
     key: u16,
 }
 
-/// Records in the order in which they came, and slots in the order of their keys.
+/// A slotted page. Records are in insertion order, and slots are in key order.
 #[derive(Clone, Default)]
 struct Page {
     records: Vec<u8>,
     slots: Vec<Slot>,
-    /// So many bytes the keys have in common.
+    /// The length of the prefix that all keys in the page share.
     shared: usize,
-    /// Bytes of records that belong to no slot any more.
+    /// The number of record bytes that no slot references.
     garbage: usize,
 }
 
-/// The first bytes of the rest of a key as a number of the same order.
+/// Packs the first four bytes of a key suffix into an order-preserving integer.
 fn head(rest: &[u8]) -> u32 {
     let mut head = [0; 4];
     let length = rest.len().min(head.len());
@@ -59,7 +59,7 @@ fn in_common(a: &[u8], b: &[u8]) -> usize {
 }
 
 impl Page {
-    /// A page with room for a record of this size, and for some more entries than another has.
+    /// Creates a page with capacity for a record of `record` bytes and for slightly more than `slots` entries.
     fn with_room(record: usize, slots: usize) -> Page {
         let records = Vec::with_capacity(record.max(PAGE));
         Page { records, slots: Vec::with_capacity(slots + slots / 8), ..Page::default() }
@@ -91,7 +91,7 @@ impl Page {
         self.slots.last().map_or(&[], |slot| self.key(*slot))
     }
 
-    /// The slot of a key, or of the next one.
+    /// Returns the slot of `key`, or the position at which it would be inserted.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let first = self.first_key();
         match key.strip_prefix(&first[..self.shared]) {
@@ -99,12 +99,12 @@ impl Page {
                 let head = head(rest);
                 self.slots.binary_search_by(|slot| slot.head.cmp(&head).then_with(|| self.key(*slot).cmp(key)))
             }
-            // It has not what all have in common, and so stands to all as to one.
+            // The key lacks the common prefix, so it sorts before or after all keys in the page.
             None => Err(if key < first { 0 } else { self.slots.len() }),
         }
     }
 
-    /// Lets the page's keys have no more in common than they have with this one.
+    /// Shortens the page's common prefix so that `key` shares it.
     fn share(&mut self, key: &[u8]) {
         let first = self.first_key();
         if self.slots.is_empty() {
@@ -117,7 +117,7 @@ impl Page {
         }
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the page's memory footprint in bytes.
     fn bytes(&self) -> usize {
         self.records.capacity() + self.slots.capacity() * size_of::<Slot>()
     }
@@ -128,7 +128,7 @@ impl Page {
 
     fn insert(&mut self, at: usize, (key, payload): Entry<'_>) {
         self.share(key);
-        // Of a record that is not the first, the page's bound limits the start; key and payload have the caller's bounds.
+        // The casts are safe: the page size bounds the offset, and the caller bounds the key and payload lengths.
         let slot = Slot {
             head: head(&key[self.shared..]),
             start: self.records.len() as u32,
@@ -146,7 +146,7 @@ impl Page {
         self.garbage += key.len() + payload.map_or(0, <[u8]>::len);
     }
 
-    /// Gives an entry another payload where that takes no more room than the one it had.
+    /// Replaces an entry's payload in place. Returns false if the new payload is larger.
     fn overwrite(&mut self, at: usize, payload: Option<&[u8]>) -> bool {
         let slot = self.slots[at];
         let room = self.payload(slot).map_or(0, <[u8]>::len);
@@ -161,7 +161,7 @@ impl Page {
         true
     }
 
-    /// A page of some of the entries, without garbage.
+    /// Copies a range of entries into a new page without garbage.
     fn part(&self, slots: Range<usize>) -> Page {
         let mut part = Page::with_room(0, self.slots.len());
         for slot in &self.slots[slots] {
@@ -171,22 +171,23 @@ impl Page {
     }
 }
 
-/// A page in the directory.
+/// A directory entry for one page.
 #[derive(Clone)]
 struct Listed {
-    /// No key of the page lies below (except in the first page), and none of the pages before it lies at or above.
+    /// The lower fence key. All keys of earlier pages are below it, and no key of this page is, except in the first
+    /// page.
     from: Slice,
-    /// Shared with clones of the map until one of them writes to it.
+    /// The page, shared copy-on-write with clones of the map.
     page: Arc<Page>,
 }
 
-/// The map.
+/// An ordered map from keys to optional payloads.
 #[derive(Clone, Default)]
 pub(crate) struct SortedMap {
     pages: Vec<Listed>,
     len: usize,
     bytes: usize,
-    /// The page that was written to last: the next entry probably goes there too.
+    /// The most recently written page, where the next entry most likely belongs.
     last: usize,
 }
 
@@ -199,7 +200,7 @@ impl SortedMap {
         self.pages.is_empty()
     }
 
-    /// Bytes of memory that the pages take.
+    /// Returns the memory footprint of the pages in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -212,7 +213,7 @@ impl SortedMap {
         self.pages.last().map(|listed| listed.page.last_key())
     }
 
-    /// `None`: there is no such key; `Some(None)`: it has no payload.
+    /// Returns `None` if the key is absent, and `Some(None)` if it has no payload.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let Listed { page, .. } = self.pages.get(self.page_of(key))?;
         page.find(key).ok().map(|at| page.payload(page.slots[at]))
@@ -226,13 +227,14 @@ impl SortedMap {
         self.pages.iter().flat_map(|listed| listed.page.entries())
     }
 
-    /// The entries in order, in as many consecutive parts of about one size.
+    /// Splits the entries into at most `count` consecutive parts of similar size.
     pub(crate) fn parts(&self, count: usize) -> impl Iterator<Item = impl Iterator<Item = Entry<'_>>> {
         let pages = self.pages.len().div_ceil(count.max(1)).max(1);
         self.pages.chunks(pages).map(|part| part.iter().flat_map(|listed| listed.page.entries()))
     }
 
-    /// Gives a key of at most `u16::MAX` bytes a payload of at most [`MAX_PAYLOAD`], in the place of what it may have had.
+    /// Inserts or replaces an entry. The key must be at most `u16::MAX` bytes long, and the payload at most
+    /// [`MAX_PAYLOAD`].
     pub(crate) fn set(&mut self, key: &[u8], payload: Option<&[u8]>) {
         let (at, place) = self.locate(key);
         let place = match place {
@@ -246,7 +248,7 @@ impl SortedMap {
         let record = key.len() + payload.map_or(0, <[u8]>::len);
         let (at, place) = match self.pages.get(at).map(|listed| &listed.page) {
             None => {
-                // Most transactions are small, so the first page grows.
+                // Most transactions are small, so the first page starts empty and grows on demand.
                 self.list(0, Slice::new(key), Page::default());
                 (0, 0)
             }
@@ -257,7 +259,7 @@ impl SortedMap {
                 (at + 1, 0)
             }
             Some(page) if page.slots.len() == 1 => {
-                // Before the only record, which does not move.
+                // Insert a new page before the single-record page, so that its record is not copied.
                 let only = Slice::new(page.first_key());
                 let from = mem::replace(&mut self.pages[at].from, only);
                 self.list(at, from, Page::with_room(record, 0));
@@ -272,14 +274,14 @@ impl SortedMap {
         self.len += 1;
     }
 
-    /// Takes a key out.
+    /// Removes a key.
     pub(crate) fn remove(&mut self, key: &[u8]) {
         if let (at, Ok(slot)) = self.locate(key) {
             self.remove_at(at, slot);
         }
     }
 
-    /// The page where a key is or belongs, and its slot there or that of the next key. Without any page: 0.
+    /// Returns the page where `key` is or belongs (0 if there are no pages), and its slot or insertion position there.
     fn locate(&self, key: &[u8]) -> (usize, Result<usize, usize>) {
         let next = self.pages.get(self.last + 1);
         if let Some(Listed { page, .. }) = self.pages.get(self.last)
@@ -297,7 +299,7 @@ impl SortedMap {
     }
 
     fn change<R>(&mut self, at: usize, change: impl FnOnce(&mut Page) -> R) -> R {
-        // A page that is copied here may come out smaller.
+        // Recompute the size, because copy-on-write may shrink the page.
         self.bytes -= self.pages[at].page.bytes();
         let page = Arc::make_mut(&mut self.pages[at].page);
         let result = change(page);
@@ -319,7 +321,7 @@ impl SortedMap {
         self.pages.insert(at, Listed { from, page: Arc::new(page) });
     }
 
-    /// Makes two pages of one that has two slots or more, or one without garbage where that is half of it.
+    /// Splits a page with at least two slots in half, or only compacts it if more than half of it is garbage.
     fn split(&mut self, at: usize) {
         let Listed { from, page } = self.pages.remove(at);
         self.bytes -= page.bytes();
@@ -332,7 +334,7 @@ impl SortedMap {
         }
     }
 
-    /// The first entry at a key, or (`after`) behind it.
+    /// Returns the position of the first entry at or after `key`, or strictly after it if `after` is true.
     fn position(&self, key: &[u8], after: bool) -> Position {
         let at = self.page_of(key);
         let Some(Listed { page, .. }) = self.pages.get(at) else { return Position::default() };
@@ -341,14 +343,14 @@ impl SortedMap {
     }
 }
 
-/// A place before an entry, or (a page further than the last) behind all.
+/// The position of an entry. A page index past the last page marks the end.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct Position {
     page: usize,
     slot: usize,
 }
 
-/// Walks through a range of a map from both ends. It owns what it reads from.
+/// A double-ended iterator over a range of a map. It owns a reference to the map.
 pub(crate) struct Cursor {
     map: Arc<SortedMap>,
     from: Position,
@@ -356,7 +358,7 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    /// One over all entries in the bounds; none if they are inverted.
+    /// Creates a cursor over the entries within the bounds. It is empty if they are inverted.
     pub(crate) fn new(map: Arc<SortedMap>, lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> Cursor {
         let from = match lower {
             Bound::Included(key) => map.position(key, false),

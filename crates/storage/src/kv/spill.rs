@@ -1,7 +1,8 @@
-//! A spill: sorted entries that a transaction has moved from memory into a temporary file.
+//! Spill files, which hold sorted entries that a transaction has moved out of memory.
 //!
-//! Invariants: it never changes, and its file has no name, so it goes with its last user and with a crash. What stays in memory is the
-//! first and last key of each block, and a Bloom filter: keys that are not there, as nearly all that a load asks for, cost no read.
+//! Invariants: a spill is immutable. Its file is anonymous, so it disappears with its last user or in a crash. Only the
+//! first and last key of each block and a Bloom filter stay in memory. Lookups of absent keys, which are nearly all
+//! lookups of a load, therefore need no read.
 
 use super::sorted::SortedMap;
 use fjall::Slice;
@@ -12,13 +13,13 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Bytes from which a block is closed.
+/// The size in bytes at which a block is closed.
 const BLOCK: usize = 16 << 10;
 
-/// Keys that share a word of the filter: about one in a hundred others is taken for one of them.
+/// The number of keys per Bloom filter word, which gives a false-positive rate of about 1%.
 const KEYS_PER_WORD: usize = 5;
 
-/// Entries that are read together: each is the lengths of key and payload, then both.
+/// A unit of reading. Each entry consists of the key length, the payload length, the key and the payload.
 struct Block {
     first: Slice,
     last: Slice,
@@ -27,14 +28,14 @@ struct Block {
     checksum: u32,
 }
 
-/// The entries of a map that has no deletes.
+/// The spilled entries of a map without deletes.
 pub(crate) struct Spill {
     file: File,
     blocks: Vec<Block>,
     filter: Vec<u64>,
 }
 
-/// A key's word in a filter of so many, and its bits there.
+/// Returns the word index and bit mask of `key` in a filter of `words` words.
 fn filter_bits(key: &[u8], words: usize) -> (usize, u64) {
     let hash = xxh3_64(key);
     let bits = (0..5).fold(0, |bits, nth| bits | 1 << (hash >> (6 * nth) & 63));
@@ -42,7 +43,7 @@ fn filter_bits(key: &[u8], words: usize) -> (usize, u64) {
 }
 
 impl Spill {
-    /// Writes a map into a file in this directory.
+    /// Writes a map to a temporary file in `dir`.
     pub(crate) fn write(map: &SortedMap, dir: &Path) -> io::Result<Spill> {
         let mut file = BufWriter::with_capacity(64 * BLOCK, tempfile::tempfile_in(dir)?);
         let mut filter = vec![0; map.len() / KEYS_PER_WORD + 1];
@@ -70,23 +71,23 @@ impl Spill {
         Ok(Spill { file: file.into_inner()?, blocks, filter })
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the memory footprint in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let keys: usize = self.blocks.iter().map(|block| block.first.len() + block.last.len()).sum();
         keys + size_of_val(&self.blocks[..]) + size_of_val(&self.filter[..])
     }
 
-    /// Bytes of its file.
+    /// Returns the file size in bytes.
     pub(crate) fn file_bytes(&self) -> u64 {
         self.blocks.last().map_or(0, |last| last.offset + last.length as u64)
     }
 
-    /// Its first and last key.
+    /// Returns the first and last key.
     pub(crate) fn bounds(&self) -> Option<(&[u8], &[u8])> {
         Some((&self.blocks.first()?.first, &self.blocks.last()?.last))
     }
 
-    /// The payload of a key.
+    /// Looks up the payload of a key.
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
         let (word, bits) = filter_bits(key, self.filter.len());
         if self.filter[word] & bits != bits {
@@ -96,7 +97,7 @@ impl Spill {
         Ok(entries(&self.read(block)?).find(|(other, _)| *other == key).map(|(_, payload)| Slice::new(payload)))
     }
 
-    /// The blocks that may have keys of a range.
+    /// Returns the blocks that may contain keys in a range.
     pub(crate) fn blocks(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> Range<usize> {
         let start = match lower {
             Bound::Included(key) | Bound::Excluded(key) => self.blocks.partition_point(|block| *block.last < *key),
@@ -109,7 +110,7 @@ impl Spill {
         start..end
     }
 
-    /// The bytes of a block, for [`entries`].
+    /// Reads and verifies a block, to be parsed with [`entries`].
     pub(crate) fn read(&self, block: usize) -> io::Result<Vec<u8>> {
         let block = &self.blocks[block];
         let mut bytes = vec![0; block.length];
@@ -121,7 +122,7 @@ impl Spill {
     }
 }
 
-/// The keys and payloads of a block.
+/// Iterates over the keys and payloads of a block.
 pub(crate) fn entries(mut block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     std::iter::from_fn(move || {
         let (key, rest) = block.split_first_chunk()?;

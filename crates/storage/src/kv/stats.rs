@@ -1,32 +1,35 @@
-//! Approximate sizes of fragments, for the optimizer.
+//! Approximate fragment sizes, for the optimizer.
 //!
-//! Invariants: counts follow commits exactly while the process lives; a crash loses what was committed since they were last saved
-//! (with the clock's lease, about a second), never more. `modifications` is the timestamp of the last commit that wrote to the
-//! fragment and starts at the time of opening, so it grows with every such commit and no value is ever used twice. It is set
-//! *before* the commit is published: who takes a snapshot first and then finds `modifications` not above the snapshot's timestamp
-//! knows that the snapshot shows the fragment exactly as that commit left it.
+//! Invariants:
+//! - The counts track commits exactly while the process runs. A crash loses only the changes since they were last
+//!   saved, which happens with the clock lease about once a second.
+//! - `modifications` is the timestamp of the last commit that wrote to the fragment, and starts at the time that the
+//!   store was opened. It therefore grows with every such commit and never repeats.
+//! - `modifications` is set *before* the commit is published. If a reader takes a snapshot and then finds
+//!   `modifications` no greater than the snapshot's timestamp, the snapshot shows the fragment exactly as that commit
+//!   left it.
 
 use parking_lot::RwLock;
 use std::collections::HashMap;
 
-/// A change of a fragment's size.
+/// A change in a fragment's size.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Delta {
     pub(crate) rows: i64,
     pub(crate) bytes: i64,
 }
 
-/// Changes by (site's index, fragment).
+/// Size changes by (space index, fragment).
 pub(crate) type Deltas = HashMap<(u32, u32), Delta>;
 
-/// Approximate size of one fragment's copy at one site.
+/// The approximate size of a replica.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct FragmentSize {
-    /// Rows.
+    /// The number of rows.
     pub rows: u64,
-    /// Bytes of rows.
+    /// The size of the rows in bytes.
     pub bytes: u64,
-    /// Timestamp of the last commit that wrote to it; ask *after* taking a snapshot.
+    /// The timestamp of the last commit that wrote to the fragment. Read it *after* taking a snapshot.
     pub modifications: u64,
 }
 
@@ -41,7 +44,7 @@ impl Sizes {
         self.by_fragment.read().get(&(space, fragment)).map(|(size, _)| *size).unwrap_or_default()
     }
 
-    /// Takes over a saved size at opening.
+    /// Restores a saved size when the store is opened.
     pub(crate) fn load(&self, space: u32, fragment: u32, size: FragmentSize) {
         self.by_fragment.write().insert((space, fragment), (size, false));
     }
@@ -60,14 +63,14 @@ impl Sizes {
         }
     }
 
-    /// Sets a fragment to empty, after a purge.
+    /// Resets a fragment's size to zero after a purge.
     pub(crate) fn reset(&self, space: u32, fragment: u32, timestamp: u64) {
         self.by_fragment
             .write()
             .insert((space, fragment), (FragmentSize { modifications: timestamp, ..FragmentSize::default() }, true));
     }
 
-    /// What has changed since the last call, to be saved.
+    /// Returns the sizes that have changed since the last call and need to be saved.
     pub(crate) fn take_dirty(&self) -> Vec<((u32, u32), FragmentSize)> {
         let mut map = self.by_fragment.write();
         map.iter_mut()

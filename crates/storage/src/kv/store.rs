@@ -1,15 +1,16 @@
-//! A [`Store`]: the LSM database of one node, with one journal for all of its embedded sites.
+//! The [`Store`]: one node's LSM database, with a single journal for all of its embedded sites.
 //!
-//! Layout of the data directory: `LOCK` (held by the process that has it open), `FORMAT` (version of this layout), `lsm/` (the tree's
-//! own files). Each site is a keyspace of the tree; the keyspace `atoll` holds the store's own records, `prepared` those of prepared
-//! transactions.
+//! The data directory contains `LOCK` (held by the process that has it open), `FORMAT` (the layout version) and `lsm/`
+//! (the tree's files). Each site is a keyspace of the tree. The keyspace `atoll` holds the store's metadata, and
+//! `prepared` holds the records of prepared transactions.
 //!
 //! Invariants:
-//! * The committer thread is the only writer of the tree, and it takes the published snapshot between two commits, so a
-//!   snapshot never holds a part of a commit (the tree alone would allow that: flushes move its visible sequence number).
-//! * What is published is durable, except for commits that asked not to wait for that.
-//! * After a failed write nobody knows what is on disk, so the store refuses all further writes until it is opened again
-//!   (Rebello et al., *Can Applications Recover from fsync Failures?*, ATC 2020); reads go on.
+//! * The committer thread is the tree's only writer and takes the published snapshot between commits, so a snapshot
+//!   never contains a partial commit. The tree alone does not guarantee this, because flushes advance its visible
+//!   sequence number.
+//! * Published commits are durable, except for asynchronous ones.
+//! * After a failed write the on-disk state is unknown, so the store rejects all writes until it is reopened (Rebello
+//!   et al., *Can Applications Recover from fsync Failures?*, ATC 2020). Reads continue to work.
 
 use super::bulk;
 use super::commit::Committer;
@@ -41,15 +42,15 @@ use std::time::Duration;
 
 const FORMAT: &str = "atoll-storage 1\n";
 
-/// How often, and after which pause, a locked data directory is tried again.
+/// The number of retries, and the delay between them, when the data directory is locked.
 const LOCK_TRIES: usize = 10;
 const LOCK_PAUSE: Duration = Duration::from_millis(30);
-/// Key of the clock's lease in the store's own keyspace.
+/// The key of the clock lease in the metadata keyspace.
 pub(crate) const CLOCK_KEY: &[u8] = b"clock";
-/// Key of the newest epoch, there too.
+/// The key of the latest epoch in the metadata keyspace.
 pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
 
-/// Keys of a purge's deletes in one commit.
+/// The number of keys that a purge deletes per commit.
 const PURGE_CHUNK: usize = 2_000;
 
 /// One embedded site's key space.
@@ -60,7 +61,7 @@ pub struct Space {
 }
 
 impl Space {
-    /// Its name.
+    /// Returns the space's name.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -72,13 +73,13 @@ impl std::fmt::Debug for Space {
     }
 }
 
-/// What readers see: everything up to a commit.
+/// The state visible to readers: all commits up to a timestamp.
 pub(crate) struct Published {
     pub(crate) timestamp: u64,
     pub(crate) snapshot: Snapshot,
 }
 
-/// What transactions, the committer and the store's handle share.
+/// The state shared by transactions, the committer and the store's handle.
 pub(crate) struct Shared {
     pub(crate) db: Database,
     pub(crate) own: Keyspace,
@@ -91,22 +92,22 @@ pub(crate) struct Shared {
     pub(crate) sizes: Sizes,
     pub(crate) queue: Mutex<Queue>,
     pub(crate) wake: Condvar,
-    /// Why no more writes are taken.
+    /// The error with which writes are rejected, once the store has stopped accepting them.
     pub(crate) refused: OnceLock<Error>,
-    /// Serializable transactions that are open.
+    /// The number of open serializable transactions.
     pub(crate) serializable: AtomicUsize,
     pub(crate) spaces: RwLock<Vec<Arc<Space>>>,
-    /// The prepared transactions by name. One that ends is listed until everybody sees what it has committed.
+    /// The prepared transactions by name. A finished one stays listed until its commit is visible.
     pub(crate) prepared: Mutex<BTreeMap<Arc<str>, Listed>>,
-    // Last, so that it is unlocked after the tree has closed.
+    // Declared last, so that the lock is released after the tree has closed.
     _lock: File,
 }
 
 impl Shared {
-    /// As [`Store::space`].
+    /// See [`Store::space`].
     pub(crate) fn space(&self, name: &str) -> Result<Arc<Space>> {
         if name.is_empty() || name.len() > 200 {
-            return Err(Error::new(ErrorKind::InvalidParameterValue, "a site's name has from 1 to 200 bytes"));
+            return Err(Error::new(ErrorKind::InvalidParameterValue, "site name must be 1 to 200 bytes long"));
         }
         let mut spaces = self.spaces.write();
         if let Some(space) = spaces.iter().find(|s| s.name == name) {
@@ -134,7 +135,7 @@ impl Shared {
                 key.get(prefix.len()..).and_then(|b| b.try_into().ok()).map(u32::from_be_bytes),
                 value.split_at_checked(8).and_then(|(r, b)| Some((r.try_into().ok()?, b.try_into().ok()?))),
             ) else {
-                // Sizes are estimates: a record of a form we do not know is not worth failing for.
+                // Sizes are only estimates, so skip a malformed record instead of failing.
                 continue;
             };
             let size = FragmentSize {
@@ -148,19 +149,20 @@ impl Shared {
     }
 }
 
-/// An open store. Dropping it is as good as [`Store::close`], except that nobody learns of an error.
+/// An open store. Dropping it is equivalent to [`Store::close`], except that errors are only logged.
 pub struct Store {
     shared: Arc<Shared>,
-    /// The timestamp of its first snapshot.
+    /// The timestamp of the first snapshot after opening.
     opened: u64,
     committer: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Store {
-    /// Opens the store in a directory, creating both as needed.
+    /// Opens the store in `dir`, creating the directory and the store if necessary.
     ///
     /// # Errors
-    /// `CannotConnectNow` when another process has it open; `DataCorrupted`, `DiskFull`, `Io` with the file or directory.
+    /// `CannotConnectNow` if another process has it open. `DataCorrupted`, `DiskFull` or `Io`, with the file or
+    /// directory.
     pub fn open(dir: impl AsRef<Path>, options: StoreOptions) -> Result<Store> {
         let dir = dir.as_ref().to_path_buf();
         create_private(&dir).map_err(|e| io_error("creating data directory", &dir, &e))?;
@@ -168,12 +170,12 @@ impl Store {
         check_format(&dir)?;
         let lsm = dir.join("lsm");
         journal::check(&lsm)?;
-        // Parts of the tree's recovery assert what a damaged file may break.
+        // A damaged file can trigger assertions in the tree's recovery code.
         let (db, own, records) =
             catch_unwind(AssertUnwindSafe(|| open_tree(&lsm, &options))).unwrap_or_else(|payload| {
                 let text = panic_text(payload.as_ref());
                 Err(Error::new(ErrorKind::DataCorrupted, format!("opening {}: {text}", lsm.display()))
-                    .hint("A file there is damaged or was removed. Restore the directory from a backup."))
+                    .hint("A file in this directory is damaged or missing. Restore the directory from a backup."))
             })?;
         let (clock, epoch) = (number(&own, CLOCK_KEY, &lsm)?, number(&own, EPOCH_KEY, &lsm)?);
         bulk::recover(&db, &own).map_err(|e| tree_error("undoing an unfinished load in", &lsm, &e))?;
@@ -205,14 +207,14 @@ impl Store {
                 let shared = shared.clone();
                 move || committer.run(&shared)
             })
-            .map_err(|e| Error::new(ErrorKind::Io, format!("starting the committer thread: {e}")))?;
+            .map_err(|e| Error::new(ErrorKind::Io, format!("could not start the committer thread: {e}")))?;
         Ok(Store { shared, opened, committer: Mutex::new(Some(thread)) })
     }
 
-    /// The key space of a site, created at the first use.
+    /// Returns the key space of a site, creating it on first use.
     ///
     /// # Errors
-    /// `InvalidParameterValue` for a name that is empty or longer than 200 bytes; those of files.
+    /// `InvalidParameterValue` if the name is empty or longer than 200 bytes, or an I/O error.
     pub fn space(&self, name: &str) -> Result<Arc<Space>> {
         self.shared.space(name)
     }
@@ -222,22 +224,23 @@ impl Store {
         Txn::new(self.shared.clone(), options)
     }
 
-    /// The transactions that are prepared, by name, and since when: microseconds since 1970.
+    /// Returns the name of each prepared transaction and its prepare time in microseconds since the Unix epoch.
     pub fn prepared(&self) -> Vec<(Arc<str>, u64)> {
         self.shared.prepared.lock().iter().map(|(name, listed)| (name.clone(), listed.since)).collect()
     }
 
-    /// The fragments in which prepared transactions have written: what they show may change without any further transaction.
+    /// Returns the fragments that prepared transactions have written. Their contents can change without any new
+    /// transaction.
     pub fn unsettled(&self) -> BTreeSet<u32> {
         self.shared.prepared.lock().values().flat_map(|listed| listed.fragments.iter().copied()).collect()
     }
 
-    /// Ends a prepared transaction, in the name of an epoch: when this returns, that is durable and visible. Whether there was one; so asking
-    /// again does no harm.
+    /// Commits or rolls back a prepared transaction on behalf of `epoch`. The result is durable and visible on return.
+    /// Returns false if there is no such transaction, so the call is idempotent.
     ///
     /// # Errors
-    /// `CoordinatorChanged`; `DiskFull`, `Io` when writes are refused; `StatementCompletionUnknown` (indeterminate). Unless it is indeterminate,
-    /// the transaction is still prepared.
+    /// `CoordinatorChanged`, `DiskFull` or `Io` if writes are rejected, or `StatementCompletionUnknown`
+    /// (indeterminate). After a determinate error the transaction is still prepared.
     pub async fn finish(&self, name: &str, commit: bool, epoch: u64) -> Result<bool> {
         match self.shared.ask_alone(Task::Finish { name: name.into(), commit }, epoch).await {
             Ok(_) => Ok(true),
@@ -246,39 +249,41 @@ impl Store {
         }
     }
 
-    /// Begins an epoch, durably: when this returns, nothing commits, prepares or finishes any more in the name of an older one, and its open
-    /// transactions have lost their locks. What they have prepared stays. Asking again for the newest epoch changes nothing.
+    /// Durably begins an epoch. On return, older epochs can no longer commit, prepare or finish transactions, and their
+    /// open transactions have lost their locks. Their prepared transactions remain. Repeating the call for the latest
+    /// epoch has no effect.
     ///
     /// # Errors
-    /// `CoordinatorChanged` when a newer one has begun; `Io` when writes are refused; `StatementCompletionUnknown`: ask again.
+    /// `CoordinatorChanged` if a newer epoch has begun, `Io` if writes are rejected, or `StatementCompletionUnknown`,
+    /// after which the caller should retry.
     pub async fn admit(&self, epoch: u64) -> Result<()> {
         self.shared.ask_alone(Task::Admit, epoch).await.map(drop)
     }
 
-    /// The timestamp up to which commits are visible.
+    /// Returns the timestamp up to which commits are visible.
     pub fn timestamp(&self) -> u64 {
         self.shared.published.load().timestamp
     }
 
-    /// Approximate size of a fragment's copy in a space.
+    /// Returns the approximate size of a fragment's replica in a space.
     pub fn fragment_size(&self, space: &Space, fragment: u32) -> FragmentSize {
         self.shared.sizes.get(space.index, fragment)
     }
 
-    /// A timestamp since which a fragment's copy is unchanged. A crash may have taken the record of its last change, so none is older than
-    /// this opening.
+    /// Returns a timestamp since which a replica has not changed. It is never earlier than the opening of the store,
+    /// because a crash may have lost the record of the last change.
     pub fn fragment_version(&self, space: &Space, fragment: u32) -> u64 {
         self.fragment_size(space, fragment).modifications.max(self.opened)
     }
 
-    /// Deletes every key with a prefix, in chunks, so that other commits go on in between, in the name of an epoch. Not undoable; a crash in
-    /// the middle leaves the rest, and calling it again goes on.
+    /// Deletes all keys with `prefix` on behalf of `epoch`. Works in chunks so that other commits can interleave. The
+    /// deletion cannot be rolled back. After a crash, calling it again deletes the remaining keys.
     ///
     /// # Errors
-    /// Those of reading and of commits.
+    /// Any read or commit error.
     pub async fn purge(&self, space: &Arc<Space>, prefix: &[u8], epoch: u64) -> Result<u64> {
         let mut purged = 0;
-        // Goes on behind the last key: from the start, every chunk would pass over the graves of all those before.
+        // Resume after the last key. Restarting from the prefix would scan the tombstones of all earlier chunks.
         let mut from = Bound::Included(Slice::new(prefix));
         loop {
             let txn = self.begin(TxnOptions { synchronous_commit: false, epoch, ..TxnOptions::default() });
@@ -297,17 +302,17 @@ impl Store {
             }
             txn.commit().await?;
             purged += chunk;
-            // Others have waited for this thread.
+            // Let other tasks on this thread run.
             tokio::task::yield_now().await;
         }
     }
 
-    /// Sets the recorded size of a fragment to zero, after it was purged.
+    /// Resets the recorded size of a fragment to zero after a purge.
     pub fn forget_size(&self, space: &Space, fragment: u32) {
         self.shared.sizes.reset(space.index, fragment, self.timestamp());
     }
 
-    /// Bytes on disk.
+    /// Returns the store's size on disk in bytes.
     ///
     /// # Errors
     /// `Io`.
@@ -315,31 +320,31 @@ impl Store {
         self.shared.db.disk_space().map_err(|e| tree_error("measuring", &self.shared.dir, &e))
     }
 
-    /// True if less than the reserve is free on the disk, so that ordinary commits fail with `DiskFull`.
+    /// Returns true if the free disk space is below the reserve, so that ordinary commits fail with `DiskFull`.
     pub fn is_disk_full(&self) -> bool {
         fs4::available_space(&self.shared.dir).is_ok_and(|free| free < self.shared.options.disk_reserve)
     }
 
-    /// Number of keys that are locked now.
+    /// Returns the number of currently locked keys.
     pub fn locked_keys(&self) -> usize {
         self.shared.locks.len()
     }
 
-    /// Why the store takes no more writes, if so.
+    /// Returns the error with which the store rejects writes, if it has stopped accepting them.
     pub fn write_refusal(&self) -> Option<Error> {
         self.shared.refused.get().cloned()
     }
 
-    /// Finishes the commits under way, makes everything durable and stops. Transactions that are still open can read on but
-    /// not commit. Blocks the calling thread.
+    /// Completes the pending commits, syncs everything and stops the committer. Open transactions can still read but
+    /// cannot commit. Blocks the calling thread.
     ///
     /// # Errors
-    /// Why the store had stopped taking writes, if so.
+    /// The error that had made the store stop accepting writes, if any.
     pub fn close(&self) -> Result<()> {
         self.shared.queue.lock().closing = true;
         self.shared.wake.notify_all();
         if let Some(thread) = self.committer.lock().take() {
-            // The thread turns its own panics into a refusal.
+            // The thread catches its own panics and records them as a write error.
             let _ = thread.join();
         }
         match self.shared.refused.get() {
@@ -357,12 +362,12 @@ impl Drop for Store {
     }
 }
 
-/// The tree's name for a site's key space.
+/// Returns the name of a site's keyspace in the tree.
 pub(crate) fn keyspace_name(space: &str) -> String {
     format!("site:{space}")
 }
 
-/// Prefix of the records of fragment sizes of one site.
+/// Returns the key prefix of a site's fragment size records.
 pub(crate) fn size_prefix(name: &str) -> Vec<u8> {
     [b"size:", name.as_bytes(), b"\0"].concat()
 }
@@ -376,8 +381,8 @@ fn lock(dir: &Path) -> Result<File> {
         .truncate(false)
         .open(&path)
         .map_err(|e| io_error("opening", &path, &e))?;
-    // A process that is being forked elsewhere in this program holds a copy of an old descriptor until it executes, and a
-    // predecessor that was told to stop may be a moment from done: a short wait tells those from a directory in use.
+    // Retry briefly to rule out transient holders. A child being forked elsewhere in this process holds a copy of an
+    // old descriptor until it calls exec, and a previous server may be about to exit.
     let mut patience = LOCK_TRIES;
     let mut locked = file.try_lock();
     while patience > 0 && matches!(locked, Err(fs::TryLockError::WouldBlock)) {
@@ -389,13 +394,13 @@ fn lock(dir: &Path) -> Result<File> {
         Ok(()) => {}
         Err(fs::TryLockError::WouldBlock) => {
             let mut holder = String::new();
-            // For the message only: whose lock it is, if that can be read.
+            // The holder's process ID is only needed for the message, so ignore errors.
             let _ = file.read_to_string(&mut holder);
             return Err(Error::new(
                 ErrorKind::CannotConnectNow,
                 format!("data directory {} is in use by another Atoll (process {})", dir.display(), holder.trim()),
             )
-            .hint("Stop that process, or give this one another --data directory."));
+            .hint("Stop that process, or specify a different --data directory."));
         }
         Err(fs::TryLockError::Error(e)) => return Err(io_error("locking", &path, &e)),
     }
@@ -406,7 +411,8 @@ fn lock(dir: &Path) -> Result<File> {
     Ok(file)
 }
 
-/// Creates the data directory, if there is none, such that nobody else can look into it: users' rows and password verifiers are in its files.
+/// Creates the data directory if necessary, accessible only to its owner, because it contains user data and password
+/// verifiers.
 fn create_private(dir: &Path) -> std::io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let mode = fs::metadata(dir)?.permissions().mode() & 0o777;
@@ -418,7 +424,7 @@ fn create_private(dir: &Path) -> std::io::Result<()> {
     }
     tracing::warn!(
         directory = %dir.display(), mode = format!("{mode:04o}"),
-        "other users of this machine can read the data directory; chmod 700 keeps them out"
+        "data directory is readable by other users; restrict it with chmod 700"
     );
     Ok(())
 }
@@ -429,9 +435,13 @@ fn check_format(dir: &Path) -> Result<()> {
         Ok(found) if found == FORMAT => Ok(()),
         Ok(found) if found.starts_with("atoll-storage ") => Err(Error::new(
             ErrorKind::NotSupported,
-            format!("{}: format {:?} is not one that this version of Atoll reads ({FORMAT:?})", path.display(), found),
+            format!(
+                "{}: format {:?} is not supported by this version of Atoll (expected {FORMAT:?})",
+                path.display(),
+                found
+            ),
         )),
-        Ok(_) => Err(Error::new(ErrorKind::DataCorrupted, format!("{}: not a format file of Atoll", path.display()))),
+        Ok(_) => Err(Error::new(ErrorKind::DataCorrupted, format!("{}: not an Atoll format file", path.display()))),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             if dir.join("lsm").exists() {
                 return Err(Error::new(
@@ -449,7 +459,7 @@ fn check_format(dir: &Path) -> Result<()> {
     }
 }
 
-/// A number of the store's own; 0 where there is none yet.
+/// Reads an integer from the metadata keyspace, or 0 if it is absent.
 fn number(own: &Keyspace, key: &[u8], lsm: &Path) -> Result<u64> {
     let Some(bytes) = own.get(key).map_err(|e| tree_error("reading", lsm, &e))? else { return Ok(0) };
     let number = bytes.as_ref().try_into().map_err(|_| {
@@ -476,8 +486,8 @@ fn open_tree(lsm: &Path, options: &StoreOptions) -> Result<(Database, Keyspace, 
 }
 
 impl Published {
-    /// The stored form of a key, and the timestamp at its front. A key that is too long to be there is not asked for: the tree
-    /// would panic.
+    /// Reads the stored value of a key, including its timestamp prefix. An oversized key is reported as absent, because
+    /// the tree would panic on it.
     pub(crate) fn read(&self, space: &Space, key: &[u8]) -> Result<Option<Slice>> {
         if key.len() > MAX_KEY {
             return Ok(None);

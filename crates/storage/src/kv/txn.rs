@@ -1,10 +1,12 @@
-//! A transaction over the key spaces of one store: one snapshot, a private write set, row locks.
+//! A transaction over the key spaces of one store, with a snapshot, a private write set and row locks.
 //!
-//! Isolation: every write of a key takes place under the key's exclusive lock, held until the commit is published. After locking,
-//! [`Txn::changed`] compares the newest published version with the snapshot's. In `RepeatableRead` and `Serializable` a difference is
-//! an error, so of two concurrent writers of a key only the first commits: snapshot isolation (Berenson et al. 1995) without
-//! lost updates. In `ReadCommitted` the caller evaluates its statement anew on the newest version. `Serializable` adds validation of
-//! what was read ([`super::reads`]).
+//! Every write requires the key's exclusive lock, which is held until the commit is published. After locking,
+//! [`Txn::changed`] compares the latest published version with the snapshot's.
+//!
+//! In `RepeatableRead` and `Serializable` a difference is an error, so only the first of two concurrent writers of a
+//! key commits. This is snapshot isolation (Berenson et al. 1995), which prevents lost updates. In `ReadCommitted` the
+//! caller re-evaluates its statement on the latest version. `Serializable` also validates the read set
+//! ([`super::reads`]).
 
 use super::error::tree_error;
 use super::locks::{LockMode, LockOwner, LockWait, finished};
@@ -29,20 +31,21 @@ pub enum Isolation {
     ReadCommitted,
     /// One snapshot; the first updater wins.
     RepeatableRead,
-    /// As if one transaction ran after the other.
+    /// Equivalent to some serial execution of the transactions.
     Serializable,
 }
 
-/// How a transaction behaves.
+/// The options of a transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct TxnOptions {
-    /// Its isolation.
+    /// The isolation level.
     pub isolation: Isolation,
-    /// Refuses writes.
+    /// True if writes are rejected.
     pub read_only: bool,
-    /// Whether commit waits for the disk.
+    /// True if a commit waits until it is durable.
     pub synchronous_commit: bool,
-    /// The coordinator's epoch ([`Store::admit`](super::Store::admit)); 0 for what the process does by itself, which no epoch ends.
+    /// The coordinator's epoch ([`Store::admit`](super::Store::admit)), or 0 for local transactions, which are never
+    /// fenced.
     pub epoch: u64,
 }
 
@@ -52,21 +55,21 @@ impl Default for TxnOptions {
     }
 }
 
-/// The bytes of a value that was read.
+/// A value read from the store.
 #[derive(Clone, Debug)]
 pub struct Stored {
     bytes: Slice,
-    /// Where the payload begins: behind the commit timestamp, or at once in a transaction's own writes.
+    /// The offset of the payload: after the commit timestamp, or 0 for the transaction's own writes.
     start: usize,
 }
 
 impl Stored {
-    /// From the tree: timestamp and payload.
+    /// Wraps a value from the tree, which consists of a timestamp and a payload.
     pub(crate) fn committed(bytes: Slice, space: &Space) -> Result<Stored> {
         if bytes.len() < 8 {
             return Err(Error::new(
                 ErrorKind::DataCorrupted,
-                format!("a value without timestamp in {}", space.keyspace.path().display()),
+                format!("stored value has no timestamp in {}", space.keyspace.path().display()),
             ));
         }
         Ok(Stored { bytes, start: 8 })
@@ -76,12 +79,12 @@ impl Stored {
         Stored { bytes, start: 0 }
     }
 
-    /// What was put.
+    /// Returns the payload.
     pub fn payload(&self) -> &[u8] {
         &self.bytes[self.start..]
     }
 
-    /// The timestamp of the commit that put it; `None`: this transaction itself.
+    /// Returns the timestamp of the commit that wrote the value, or `None` for the transaction's own write.
     pub fn timestamp(&self) -> Option<u64> {
         let head = self.bytes.get(..self.start)?;
         head.try_into().ok().map(u64::from_le_bytes)
@@ -91,17 +94,17 @@ impl Stored {
 struct State {
     snapshot: Arc<Published>,
     writes: WriteSet,
-    /// Shared with the views taken from it.
+    /// The read set, shared with the transaction's views.
     reads: Option<Arc<Mutex<ReadSet>>>,
-    /// The commit waits for the disk.
+    /// True if the commit waits until it is durable.
     durable: bool,
-    /// The commit may take most of the room that is kept free on the disk.
+    /// True if the commit may use most of the disk reserve.
     uses_reserve: bool,
     finished: bool,
 }
 
-/// What a transaction sees of one space, frozen: later statements and writes do not show in it. It may outlive the transaction and
-/// be read from other threads.
+/// A frozen view of one space as a transaction sees it. Later statements and writes are not reflected. It can outlive
+/// the transaction and be read from other threads.
 #[derive(Clone)]
 pub struct View {
     space: Arc<Space>,
@@ -111,7 +114,7 @@ pub struct View {
 }
 
 impl View {
-    /// The value of a key.
+    /// Returns the value of a key.
     ///
     /// # Errors
     /// `DataCorrupted`, `Io`.
@@ -125,24 +128,24 @@ impl View {
         self.snapshot.read(&self.space, key)?.map(|bytes| Stored::committed(bytes, &self.space)).transpose()
     }
 
-    /// The timestamp of its snapshot.
+    /// Returns the timestamp of the view's snapshot.
     pub fn timestamp(&self) -> u64 {
         self.snapshot.timestamp
     }
 
-    /// Whether the transaction had written anything in the space.
+    /// Returns true if the view includes writes of the transaction.
     pub fn has_own_writes(&self) -> bool {
         self.own.is_some()
     }
 
-    /// Records that a range has been read, without reading it.
+    /// Adds a range to the read set without reading it.
     pub(crate) fn note_range(&self, lower: Bound<Slice>, upper: Bound<Slice>) {
         if let Some(reads) = &self.reads {
             reads.lock().range(&self.space, (lower, upper));
         }
     }
 
-    /// Keys and values of a range in order.
+    /// Scans a range in key order.
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
         let (lower, upper) = (lower_bound(lower), upper_bound(upper));
         self.note_range(lower.clone(), upper.clone());
@@ -150,7 +153,7 @@ impl View {
     }
 }
 
-/// A transaction. Dropping it rolls it back. Calls may come from several threads.
+/// A transaction. Dropping it rolls it back. It can be used from several threads.
 pub struct Txn {
     shared: Arc<Shared>,
     options: TxnOptions,
@@ -163,7 +166,7 @@ impl Txn {
         let validated = options.isolation == Isolation::Serializable && !options.read_only;
         if validated {
             shared.serializable.fetch_add(1, Ordering::SeqCst);
-            // Pairs with the fence in the committer: the count is visible before the snapshot is taken.
+            // Pairs with the fence in the committer, so that the count is visible before the snapshot is taken.
             fence(Ordering::SeqCst);
         }
         let snapshot = shared.published.load_full();
@@ -182,22 +185,22 @@ impl Txn {
         }
     }
 
-    /// Its number, unique in the process.
+    /// Returns the transaction's ID, which is unique within the process.
     pub fn id(&self) -> u64 {
         self.locks.id()
     }
 
-    /// The transactions for whose locks it waits now.
+    /// Returns the IDs of the transactions whose locks it is waiting for.
     pub fn blocked_by(&self) -> Vec<u64> {
         self.locks.blockers()
     }
 
-    /// How it was begun.
+    /// Returns the options with which the transaction began.
     pub fn options(&self) -> TxnOptions {
         self.options
     }
 
-    /// The timestamp of its snapshot.
+    /// Returns the timestamp of the current snapshot.
     pub fn snapshot(&self) -> u64 {
         self.state.lock().snapshot.timestamp
     }
@@ -210,7 +213,7 @@ impl Txn {
         }
     }
 
-    /// The value of a key: this transaction's own, or the snapshot's.
+    /// Returns the value of a key from the transaction's own writes or else its snapshot.
     ///
     /// # Errors
     /// `DataCorrupted`, `Io`.
@@ -228,7 +231,8 @@ impl Txn {
         snapshot.read(space, key)?.map(|bytes| Stored::committed(bytes, space)).transpose()
     }
 
-    /// The value of a key: this transaction's own, or the newest that is committed. Only under the key's lock does it stay so.
+    /// Returns the value of a key from the transaction's own writes or else the latest committed state. The result is
+    /// only stable while the key is locked.
     ///
     /// # Errors
     /// As `get`.
@@ -246,7 +250,8 @@ impl Txn {
         newest.read(space, key)?.map(|bytes| Stored::committed(bytes, space)).transpose()
     }
 
-    /// Whether the newest committed version of a key is another than the snapshot's. To be asked under the key's lock.
+    /// Returns true if the latest committed version of a key differs from the snapshot's. The caller must hold the
+    /// key's lock.
     ///
     /// # Errors
     /// `SerializationFailure` instead of `true` in `RepeatableRead` and `Serializable`.
@@ -270,7 +275,7 @@ impl Txn {
         Ok(changed)
     }
 
-    /// What the transaction sees of a space now.
+    /// Returns a frozen view of a space as the transaction currently sees it.
     pub fn view(&self, space: &Arc<Space>) -> View {
         let state = self.state.lock();
         View {
@@ -281,20 +286,20 @@ impl Txn {
         }
     }
 
-    /// As [`Txn::view`], but over the newest committed state whatever the isolation, and not recorded as read. For work under a
-    /// lock that keeps all other writers away.
+    /// Like [`Txn::view`], but over the latest committed state regardless of the isolation level, and without recording
+    /// reads. The caller must hold a lock that excludes all other writers.
     pub fn newest_view(&self, space: &Arc<Space>) -> View {
         let snapshot = self.shared.published.load_full();
         let own = self.state.lock().writes.of(space).cloned();
         View { space: space.clone(), snapshot, own, reads: None }
     }
 
-    /// Keys and values of a range in order, own writes included. What is written later does not show in it.
+    /// Scans a range in key order, including the transaction's own earlier writes. Later writes are not reflected.
     pub fn scan(&self, space: &Arc<Space>, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
         self.view(space).scan(lower, upper, reverse)
     }
 
-    /// The committed keys from a bound on, without recording that they were read.
+    /// Iterates over the committed keys starting at `from`, without adding them to the read set.
     pub(crate) fn keys_from<'a>(
         &self,
         space: &'a Space,
@@ -307,18 +312,19 @@ impl Txn {
             .map(move |entry| entry.key().map_err(|e| tree_error("reading", space.keyspace.path(), &e)))
     }
 
-    /// Takes a lock, held to the end of the transaction. `locks` names what the key is a key of: the caller's numbering.
-    /// `Ok(false)`: held by another, and [`LockWait::Never`].
+    /// Acquires a lock that is held until the transaction ends. `locks` is a caller-defined lock space for the key.
+    /// Returns `Ok(false)` if another transaction holds the lock and `wait` is [`LockWait::Never`].
     ///
     /// # Errors
-    /// `LockTimeout`, `Deadlock`; `OutOfMemory` when the transaction holds too many; `CoordinatorChanged` when its epoch is over: then it
-    /// has lost its locks, and cannot commit.
+    /// `LockTimeout` or `Deadlock`. `OutOfMemory` if the transaction holds too many locks. `CoordinatorChanged` if its
+    /// epoch has ended, in which case it has lost its locks and cannot commit.
     pub async fn lock(&self, locks: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<bool> {
         self.check_locks()?;
         self.locks.lock(locks, key, mode, wait).await
     }
 
-    /// Takes exclusive locks on many keys, given in ascending order without repetition: as [`Txn::lock`] on each, but cheaper.
+    /// Acquires exclusive locks on many keys, which must be sorted and distinct. Equivalent to calling [`Txn::lock`]
+    /// for each, but cheaper.
     ///
     /// # Errors
     /// As `lock`.
@@ -339,7 +345,7 @@ impl Txn {
             .hint("Commit more often, or raise cache.transaction in the server's configuration."))
     }
 
-    /// Whether this transaction itself has written a key.
+    /// Returns true if this transaction has written `key`.
     ///
     /// # Errors
     /// `Io`.
@@ -347,7 +353,7 @@ impl Txn {
         Ok(self.state.lock().writes.get(space, key)?.is_some())
     }
 
-    /// Sets a key. The caller holds its lock, or knows that nobody else writes it.
+    /// Writes a key. The caller must hold its lock or otherwise exclude concurrent writers.
     ///
     /// # Errors
     /// `ReadOnlyTransaction`, `ProgramLimit` (key too long), `OutOfMemory` (transaction too large).
@@ -355,8 +361,8 @@ impl Txn {
         self.writer(space)?.put(key, payload)
     }
 
-    /// As [`Txn::put`], for a key of which the caller knows, under its lock, that no committed version exists. Large transactions of
-    /// such writes are committed in a cheaper way, and need not fit into memory.
+    /// Like [`Txn::put`], for a key that the caller has verified, under its lock, to have no committed version. Large
+    /// transactions of such writes are bulk-loaded and need not fit in memory.
     ///
     /// # Errors
     /// As `put`.
@@ -364,7 +370,7 @@ impl Txn {
         self.writer(space)?.put_new(key, payload)
     }
 
-    /// Deletes a key. The caller holds its lock, or knows that nobody else writes it.
+    /// Deletes a key. The caller must hold its lock or otherwise exclude concurrent writers.
     ///
     /// # Errors
     /// As `put`.
@@ -372,7 +378,7 @@ impl Txn {
         self.writer(space)?.delete(key)
     }
 
-    /// For many writes at one site without anything else in between.
+    /// Returns a writer for many consecutive writes to one site.
     ///
     /// # Errors
     /// `ReadOnlyTransaction`.
@@ -388,59 +394,61 @@ impl Txn {
         Ok(Writer { state, shared: &self.shared, space, limit })
     }
 
-    /// Whether it holds any lock now.
+    /// Returns true if the transaction holds any lock.
     pub fn has_locks(&self) -> bool {
         !self.locks.is_empty()
     }
 
-    /// Counts rows and bytes that a fragment gains or loses with this transaction's writes.
+    /// Records the change in a fragment's row count and size caused by this transaction's writes.
     pub fn count(&self, space: &Space, fragment: u32, rows: i64, bytes: i64) {
         self.state.lock().writes.count(space, fragment, rows, bytes);
     }
 
-    /// Marks the present state of the writes.
+    /// Creates a savepoint.
     pub fn savepoint(&self) -> u64 {
         self.state.lock().writes.savepoint()
     }
 
-    /// Undoes the writes since a mark. Locks stay.
+    /// Undoes all writes since `savepoint`. Locks are retained.
     pub fn rollback_to(&self, savepoint: u64) {
         self.state.lock().writes.rollback_to(savepoint);
     }
 
-    /// Whether anything was written.
+    /// Returns true if the transaction has written anything.
     pub fn has_writes(&self) -> bool {
         !self.state.lock().writes.is_empty()
     }
 
-    /// From now on the commit waits for the disk, whatever was said at the beginning.
+    /// Makes the commit durable regardless of `synchronous_commit`.
     pub fn require_durable(&self) {
         self.state.lock().durable = true;
     }
 
-    /// Without this commit others could not go on, so it may take most of the room that is kept free on the disk
-    /// ([`StoreOptions::disk_reserve`](super::StoreOptions::disk_reserve)). It is for little that does not grow.
+    /// Allows the commit to use most of the disk reserve
+    /// ([`StoreOptions::disk_reserve`](super::StoreOptions::disk_reserve)). Intended for small, bounded writes on which
+    /// other transactions depend.
     pub fn use_reserve(&self) {
         self.state.lock().uses_reserve = true;
     }
 
-    /// Commits: when this returns, the writes are durable (unless it was begun without `synchronous_commit`) and visible.
-    /// Dropping the future does not undo a commit that was under way.
+    /// Commits the transaction. On return its writes are visible and, unless `synchronous_commit` is off, durable.
+    /// Dropping the future does not cancel a commit in progress.
     ///
     /// # Errors
-    /// `SerializationFailure`; `CoordinatorChanged` when its epoch is over; `DiskFull` and `Io` when writes are refused;
-    /// `StatementCompletionUnknown` (indeterminate).
+    /// `SerializationFailure`, `CoordinatorChanged` if its epoch has ended, `DiskFull` or `Io` if writes are rejected,
+    /// or `StatementCompletionUnknown` (indeterminate).
     pub async fn commit(&self) -> Result<u64> {
         self.end(Task::Commit).await
     }
 
-    /// First phase of two: when this returns, what was written and locked is durable under a name, with the locks, until
-    /// [`Store::finish`](super::Store::finish) ends it. That can commit it whatever happens in between. Of a transaction that has neither
-    /// written nor locked, nothing is kept.
+    /// Runs the first phase of two-phase commit. On return the writes and locks are durable under `name` until
+    /// [`Store::finish`](super::Store::finish), which is guaranteed to be able to commit them. Nothing is recorded for
+    /// a transaction without writes or locks.
     ///
     /// # Errors
-    /// As `commit`; `InvalidParameterValue` for a name that is empty, longer than 200 bytes or with a zero byte; `DuplicateObject`;
-    /// `OutOfMemory` when too many are prepared. After any that is determinate the transaction is rolled back.
+    /// As `commit`. `InvalidParameterValue` if the name is empty, longer than 200 bytes or contains a zero byte.
+    /// `DuplicateObject`. `OutOfMemory` if too many transactions are prepared. After a determinate error the
+    /// transaction is rolled back.
     pub async fn prepare(&self, name: &str) -> Result<()> {
         if let Err(error) = check_name(name) {
             self.rollback();
@@ -474,13 +482,14 @@ impl Txn {
         if prepares {
             self.locks.seal();
         }
-        // If this future and the transaction are dropped before the committer gets to it, the committer may have forgotten the
-        // commits to validate against; then it refuses (see `History::clear`), which is safe.
+        // If this future and the transaction are dropped before the committer handles the request, the history needed
+        // for validation may have been discarded. The committer then rejects the commit (see `History::clear`), which
+        // is safe.
         let locks = self.locks.clone();
         self.shared.ask(|reply| Request { task, writes, reads, durable, uses_reserve, locks, reply }).await
     }
 
-    /// Rolls back, unless it has ended otherwise.
+    /// Rolls back the transaction unless it has already ended.
     pub fn rollback(&self) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.finished, true) {
@@ -493,7 +502,7 @@ impl Txn {
     }
 }
 
-/// Writes at one site ([`Txn::writer`]); the transaction waits for its end with all else.
+/// A handle for writes to one site (see [`Txn::writer`]). Other calls on the transaction block until it is dropped.
 pub struct Writer<'a> {
     state: MutexGuard<'a, State>,
     shared: &'a Shared,
@@ -502,26 +511,26 @@ pub struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// As [`Txn::put`].
+    /// See [`Txn::put`].
     ///
     /// # Errors
-    /// As there.
+    /// As [`Txn::put`].
     pub fn put(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
         self.state.writes.set(self.shared, self.space, key, Some(payload), false, self.limit)
     }
 
-    /// As [`Txn::put_new`].
+    /// See [`Txn::put_new`].
     ///
     /// # Errors
-    /// As there.
+    /// As [`Txn::put`].
     pub fn put_new(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
         self.state.writes.set(self.shared, self.space, key, Some(payload), true, self.limit)
     }
 
-    /// As [`Txn::delete`].
+    /// See [`Txn::delete`].
     ///
     /// # Errors
-    /// As there.
+    /// As [`Txn::put`].
     pub fn delete(&mut self, key: &[u8]) -> Result<()> {
         self.state.writes.set(self.shared, self.space, key, None, false, self.limit)
     }
@@ -532,7 +541,7 @@ impl Drop for Txn {
         if self.options.isolation == Isolation::Serializable && !self.options.read_only {
             self.shared.serializable.fetch_sub(1, Ordering::SeqCst);
         }
-        // Locks of a commit that is still under way are kept by its request and released when it is published; those of a prepared
-        // transaction stay.
+        // The request of a commit in progress keeps the locks and releases them when it is published. A prepared
+        // transaction also keeps its locks.
     }
 }

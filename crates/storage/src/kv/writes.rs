@@ -1,10 +1,11 @@
-//! What a transaction has written so far: ordered by key, so that its own scans can merge it over the snapshot.
+//! A transaction's write set, ordered by key so that its scans can merge it over the snapshot.
 //!
-//! Invariant: after `rollback_to(mark)` the set equals what it was at `savepoint() == mark`. An undo log is kept only while a
-//! savepoint exists, so transactions without one pay nothing for it.
+//! Invariant: `rollback_to(mark)` restores the state at the time that `savepoint()` returned `mark`. An undo log is
+//! maintained only while a savepoint exists, so other transactions pay nothing for it.
 //!
-//! Once a transaction has written an eighth of the memory that it may take, its new keys go to a [`Load`]. That is spilled whenever it has a
-//! quarter. Changes of committed keys stay in memory: they have to be committed by one batch.
+//! Once a transaction has used an eighth of its memory limit, its new keys go to a [`Load`], which spills whenever it
+//! reaches a quarter of the limit. Changes to committed keys stay in memory because they must be committed in one
+//! batch.
 
 use super::error::io_error;
 use super::load::Load;
@@ -15,7 +16,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
 use std::sync::Arc;
 
-/// The longest key that the tree takes.
+/// The maximum key length that the tree accepts.
 pub(crate) const MAX_KEY: usize = u16::MAX as usize;
 
 struct Undo {
@@ -32,22 +33,22 @@ impl Undo {
 
 struct Mark {
     undo: usize,
-    /// The marks of the parts' loads.
+    /// The savepoint of each part's load.
     loads: Vec<usize>,
-    /// Bytes of memory that the set took, without its loads.
+    /// The memory footprint of the write set at the savepoint, excluding loads.
     bytes: usize,
     deltas: Deltas,
 }
 
-/// The writes at one site.
+/// The writes to one site.
 #[derive(Clone)]
 pub(crate) struct Part {
     pub(crate) space: Arc<Space>,
-    /// Key to new payload; none for a delete.
+    /// Maps each key to its new payload, or to `None` for a delete.
     pub(crate) map: Arc<SortedMap>,
-    /// Every write of `map` put a key of which no committed version existed, so deleting the keys undoes them.
+    /// True if no key in `map` has a committed version, so that deleting the keys undoes the writes.
     pub(crate) fresh: bool,
-    /// Further new keys. Where `map` has one of them too, that counts.
+    /// Additional new keys. An entry in `map` takes precedence.
     pub(crate) load: Load,
 }
 
@@ -56,7 +57,7 @@ impl Part {
         self.map.is_empty() && self.load.is_empty()
     }
 
-    /// What the transaction has done to a key: `None`: nothing; `Some(None)`: deleted it.
+    /// Returns the transaction's write of a key: `None` if there is none, and `Some(None)` for a delete.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Option<Slice>>> {
         match self.map.get(key) {
             Some(payload) => Ok(Some(payload.map(Slice::new))),
@@ -65,7 +66,7 @@ impl Part {
     }
 }
 
-/// The error of a spill that cannot be read.
+/// Builds the error for a spill file that cannot be read.
 pub(crate) fn unreadable(space: &Space, error: &std::io::Error) -> Error {
     io_error("reading a temporary file for", space.keyspace.path(), error)
 }
@@ -85,7 +86,7 @@ impl WriteSet {
         self.parts.iter().all(Part::is_empty)
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the memory footprint in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.undo_bytes + self.sum(|part| part.map.bytes() + part.load.buffered() + part.load.indexed())
     }
@@ -98,7 +99,7 @@ impl WriteSet {
         self.parts.iter().map(bytes).sum()
     }
 
-    /// Bytes that it has in temporary files.
+    /// Returns the size of the spill files in bytes.
     pub(crate) fn spilled(&self) -> u64 {
         self.parts.iter().map(|part| part.load.file_bytes()).sum()
     }
@@ -115,20 +116,20 @@ impl WriteSet {
         &self.deltas
     }
 
-    /// The writes at one site, if there are any. Later writes do not show in a clone.
+    /// Returns the writes to one site, if any. A clone of the result does not reflect later writes.
     pub(crate) fn of(&self, space: &Space) -> Option<&Part> {
         self.parts.iter().find(|part| part.space.index == space.index && !part.is_empty())
     }
 
-    /// As [`Part::get`].
+    /// See [`Part::get`].
     pub(crate) fn get(&self, space: &Space, key: &[u8]) -> Result<Option<Option<Slice>>> {
         self.of(space).map_or(Ok(None), |part| part.get(key))
     }
 
-    /// Sets or deletes a key. `fresh`: no committed version of it exists.
+    /// Writes or deletes a key. `fresh` means that the key has no committed version.
     ///
     /// # Errors
-    /// `ProgramLimit` when key or payload is too long, `OutOfMemory` beyond `limit` bytes; `DiskFull`, `Io`.
+    /// `ProgramLimit` if the key or payload is too long, `OutOfMemory` above `limit` bytes, `DiskFull` or `Io`.
     pub(crate) fn set(
         &mut self,
         shared: &Shared,
@@ -154,7 +155,7 @@ impl WriteSet {
                 self.parts.len() - 1
             }
         };
-        // Counted from the last savepoint: each would cost the load a layer.
+        // Measure from the last savepoint, because each savepoint would add a layer to the load.
         let is_large = self.bytes_without_loads() > self.marks.last().map_or(0, |mark| mark.bytes) + memory / 8;
         let part = &mut self.parts[at];
         if let Some(payload) = payload.filter(|_| fresh && is_large && !part.map.contains(key)) {
@@ -168,14 +169,14 @@ impl WriteSet {
             self.undo_bytes += undo.bytes();
             self.undo.push(undo);
         }
-        // A scan that is still open shares the map; it keeps what it saw.
+        // An open scan may share the map. Copy-on-write preserves its view.
         Arc::make_mut(&mut part.map).set(key, payload);
         Ok(())
     }
 
     fn spill(&mut self, shared: &Shared) -> Result<()> {
         let failed = |error| io_error("writing a temporary file in", &shared.dir, &error);
-        // What is kept free is for the journal.
+        // Leave the disk reserve free for the journal.
         let needed = shared.options.disk_reserve.saturating_add(self.bytes() as u64);
         if fs4::available_space(&shared.dir).is_ok_and(|free| free < needed) {
             return Err(failed(std::io::ErrorKind::StorageFull.into()));
@@ -183,14 +184,14 @@ impl WriteSet {
         self.parts.iter_mut().try_for_each(|part| part.load.spill(&shared.dir)).map_err(failed)
     }
 
-    /// Counts a change of a fragment's size.
+    /// Records a change in a fragment's size.
     pub(crate) fn count(&mut self, space: &Space, fragment: u32, rows: i64, bytes: i64) {
         let delta = self.deltas.entry((space.index, fragment)).or_default();
         delta.rows += rows;
         delta.bytes += bytes;
     }
 
-    /// Marks the present state.
+    /// Creates a savepoint.
     pub(crate) fn savepoint(&mut self) -> u64 {
         let loads: Vec<usize> = self.parts.iter_mut().map(|part| part.load.savepoint()).collect();
         if self.marks.last().is_none_or(|m| m.undo != self.undo.len() || m.loads != loads) {
@@ -200,7 +201,7 @@ impl WriteSet {
         self.marks.len() as u64 - 1
     }
 
-    /// Returns to a marked state; the mark stays. A number that `savepoint` never gave changes nothing.
+    /// Rolls back to a savepoint, which remains valid. An unknown savepoint is ignored.
     pub(crate) fn rollback_to(&mut self, mark: u64) {
         let Some(position) = usize::try_from(mark).ok().filter(|m| *m < self.marks.len()) else { return };
         self.marks.truncate(position + 1);
@@ -224,13 +225,13 @@ fn check_lengths(key: &[u8], payload: Option<&[u8]>) -> Result<()> {
     if key.len() > MAX_KEY || key.is_empty() {
         return Err(Error::new(
             ErrorKind::ProgramLimit,
-            format!("key of {} bytes: a key has from 1 to {MAX_KEY} bytes", key.len()),
+            format!("invalid key length {}: must be 1 to {MAX_KEY} bytes", key.len()),
         ));
     }
     match payload.map(<[u8]>::len).filter(|length| *length > MAX_PAYLOAD) {
         Some(length) => Err(Error::new(
             ErrorKind::ProgramLimit,
-            format!("value of {length} bytes: a value has at most {MAX_PAYLOAD} bytes"),
+            format!("value of {length} bytes exceeds the maximum of {MAX_PAYLOAD} bytes"),
         )),
         None => Ok(()),
     }

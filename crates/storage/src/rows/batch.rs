@@ -1,7 +1,7 @@
-//! Record batches built from stored rows.
+//! Builds record batches from stored rows.
 //!
-//! Invariant: a batch ends at the wanted number of rows or when its rows' bytes reach [`MAX_BYTES`], so that neither memory nor
-//! the 32-bit offsets of Arrow's text columns can overflow, however large the rows are.
+//! Invariant: a batch ends at the requested row count or when its rows reach [`MAX_BYTES`]. This bounds memory and
+//! prevents overflow of the 32-bit offsets in Arrow text columns, however large the rows are.
 
 use super::codec::TableCodec;
 use super::column::Column;
@@ -11,15 +11,16 @@ use arrow_schema::{Schema, SchemaRef};
 use atoll_model::{Error, Result};
 use std::sync::Arc;
 
-/// Bytes of stored rows after which a batch is handed out.
+/// The size of stored rows, in bytes, at which a batch is emitted.
 const MAX_BYTES: usize = 16 << 20;
-/// Rows of the first batch: whoever wants a few rows waits for no more, and large buffers are not made for them.
+/// The row count of the first batch. It is small so that a query that needs few rows returns quickly and allocates
+/// little.
 const FIRST_ROWS: usize = 64;
-/// How much more the next one has.
+/// The factor by which each batch is larger than the previous one.
 const GROWTH: usize = 8;
 
 impl TableCodec {
-    /// The schema of batches of these columns.
+    /// Returns the Arrow schema of the columns at `positions`.
     pub(crate) fn schema_of(&self, positions: &[usize]) -> Result<Schema> {
         let field = |at: &usize| {
             let column = self.table.columns.get(*at)?;
@@ -30,7 +31,7 @@ impl TableCodec {
             .map(field)
             .collect::<Option<Vec<_>>>()
             .map(Schema::new)
-            .ok_or_else(|| Error::internal(format!("a column beyond those of table {}", self.table.name)))
+            .ok_or_else(|| Error::internal(format!("column position is out of range for table {}", self.table.name)))
     }
 }
 
@@ -39,9 +40,9 @@ pub(crate) struct BatchBuilder {
     schema: SchemaRef,
     slots: Vec<u16>,
     columns: Vec<Column>,
-    /// Rows that a batch has at most.
+    /// The maximum number of rows in a batch.
     capacity: usize,
-    /// Rows of the present one.
+    /// The row limit of the current batch.
     full_at: usize,
     rows: usize,
     bytes: usize,
@@ -80,7 +81,7 @@ impl BatchBuilder {
         self.rows == 0
     }
 
-    /// Whether rows need not be read to be counted.
+    /// Returns true if no columns are requested, so rows only need to be counted.
     pub(crate) fn counts_only(&self) -> bool {
         self.columns.is_empty()
     }
@@ -108,7 +109,7 @@ impl BatchBuilder {
         self.rows = 0;
         self.bytes = 0;
         self.full_at = (self.full_at * GROWTH).min(self.capacity);
-        // A NULL in a NOT NULL column is the only thing that can be wrong here.
+        // The only possible error is a NULL in a NOT NULL column.
         RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options).map_err(|e| corrupt(&e.to_string()))
     }
 }

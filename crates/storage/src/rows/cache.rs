@@ -1,12 +1,15 @@
-//! Columns of whole fragments, decoded and kept in memory: what analytical queries read over and over.
+//! An in-memory cache of decoded columns of whole fragments, for repeated analytical scans.
 //!
-//! A fragment's content is a function of the last commit that wrote to it, so that commit's timestamp is its *version*. Versions are
-//! published no later than the snapshots that show them. A reader takes its snapshot S first and then asks for the version V: if
-//! V ≤ S, no commit beyond S has touched the fragment, and what S shows is exactly version V; if V > S, the reader goes to the rows.
+//! A fragment's *version* is the timestamp of the last commit that wrote to it, and determines its content. A version
+//! is published no later than the first snapshot that includes the commit. A reader takes its snapshot S first and then
+//! reads the version V. If V ≤ S, no later commit has changed the fragment, so S sees exactly version V. If V > S, the
+//! reader bypasses the cache.
 //!
-//! Invariants: a column is kept under the version and the definition it was read with, and is used for no other;
-//! the bytes kept stay below the capacity;
-//! chunks of all columns of one version have the same lengths, since they are cut by rows and by the stored rows' bytes alone.
+//! Invariants:
+//! - A cached column is used only for the fragment version and column definition that it was read with.
+//! - The total size stays below the capacity.
+//! - All columns of one version have the same chunk boundaries, which depend only on the number and stored size of the
+//!   rows.
 
 use super::codec::TableCodec;
 use super::read::{RowBatches, ScanPlan};
@@ -17,13 +20,13 @@ use atoll_model::{Error, Result, SqlType, Value};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Rows of a chunk. Scans with another batch size go to the rows.
+/// Number of rows per chunk. Scans with a different batch size bypass the cache.
 const CHUNK_ROWS: usize = 8192;
 
-/// The column that stands for the number of rows: chunks of [`NullArray`]s, which take no memory.
+/// ID of the pseudo-column that caches row counts. Its chunks are [`NullArray`]s, which use no memory.
 const ROW_COUNT: u16 = u16::MAX;
 
-/// What the columns of one fragment at one site are found by: site's index, fragment, column's id.
+/// Cache key: key space index, fragment ID and column ID.
 type Key = (u32, u32, u16);
 
 /// The parts of a column's definition that determine its decoded values.
@@ -60,15 +63,15 @@ struct CachedColumn {
     bytes: u32,
 }
 
-/// The columns kept, the least recently used ones leaving first.
+/// An LRU cache of decoded columns.
 pub struct ColumnCache {
     columns: moka::sync::Cache<Key, Arc<CachedColumn>>,
-    /// Bytes that one column may take: more would push out everything else.
+    /// Maximum size of one column in bytes. A larger column would evict most other entries.
     largest: usize,
 }
 
 impl ColumnCache {
-    /// A cache of at most so many bytes; 0 keeps nothing.
+    /// Creates a cache of at most `capacity` bytes. A capacity of 0 disables caching.
     pub fn new(capacity: u64) -> Arc<Self> {
         let columns = moka::sync::Cache::builder()
             .max_capacity(capacity)
@@ -84,14 +87,14 @@ impl ColumnCache {
     }
 }
 
-/// One column of the answer.
+/// The source of one output column.
 enum Source {
     Kept(Arc<CachedColumn>),
-    /// Position among the columns that are read from the rows.
+    /// Index into the columns that are decoded from stored rows.
     Read(usize),
 }
 
-/// A column on its way into the cache.
+/// A column that is collected during a scan and cached when the scan completes.
 struct Filling {
     key: Key,
     decoding: Decoding,
@@ -99,11 +102,11 @@ struct Filling {
     bytes: usize,
 }
 
-/// Batches whose columns come from the cache where it has them, and from the rows otherwise.
+/// An iterator over record batches that takes cached columns from the cache and decodes the others from stored rows.
 pub struct ColumnBatches {
     schema: SchemaRef,
     sources: Vec<Source>,
-    /// Chunks of the answer, if every column is kept.
+    /// Number of output chunks, if all columns are cached.
     chunks: Option<usize>,
     at: usize,
     rows: Option<RowBatches>,
@@ -113,10 +116,10 @@ pub struct ColumnBatches {
 }
 
 impl ColumnBatches {
-    /// A scan of a whole fragment through the cache; `None`: this scan has to go to the rows.
+    /// Starts a scan of a whole fragment through the cache. Returns `None` if the scan cannot use the cache.
     ///
     /// # Errors
-    /// As [`TableCodec::scan`].
+    /// See [`TableCodec::scan`].
     pub(super) fn new(
         codec: &Arc<TableCodec>,
         txn: &Txn,
@@ -134,7 +137,7 @@ impl ColumnBatches {
         if view.has_own_writes() || cache.largest == 0 {
             return Ok(None);
         }
-        // After the snapshot: see the module's documentation.
+        // The version must be read after the snapshot is taken. See the module documentation.
         let version = store.fragment_size(space, fragment).modifications;
         if version > view.timestamp() {
             return Ok(None);
@@ -149,7 +152,9 @@ impl ColumnBatches {
                     Some((column.id.0, Decoding { ty: column.ty.clone(), missing: column.missing.clone() }))
                 })
                 .collect::<Option<_>>()
-                .ok_or_else(|| Error::internal(format!("a column beyond those of table {}", codec.table.name)))?
+                .ok_or_else(|| {
+                    Error::internal(format!("column position is out of range for table \"{}\"", codec.table.name))
+                })?
         };
         let (mut sources, mut missing, mut filling) = (Vec::with_capacity(wanted.len()), vec![], vec![]);
         for (position, (slot, decoding)) in wanted.into_iter().enumerate() {
@@ -187,7 +192,7 @@ impl ColumnBatches {
         }))
     }
 
-    /// The next chunk of the columns that are read from the rows, with its number of rows; `None`: the end.
+    /// Returns the row count and arrays of the next chunk of uncached columns, or `None` at the end of the scan.
     fn read(&mut self) -> Option<Result<(usize, Vec<ArrayRef>)>> {
         let Some(rows) = &mut self.rows else {
             return (Some(self.at) < self.chunks).then(|| Ok((0, vec![])));
@@ -225,7 +230,7 @@ impl ColumnBatches {
 
     fn keep(&mut self) {
         for filling in self.filling.drain(..).filter(|f| f.bytes <= self.cache.largest) {
-            // Below `largest`, which fits.
+            // The size is at most `max_column_bytes`, which fits in a `u32`.
             let bytes = u32::try_from(filling.bytes).unwrap_or(u32::MAX);
             let column =
                 CachedColumn { version: self.version, decoding: filling.decoding, chunks: filling.chunks, bytes };
@@ -242,7 +247,7 @@ impl ColumnBatches {
                 Source::Read(at) => read.get(*at).cloned(),
             })
             .collect::<Option<Vec<ArrayRef>>>()
-            .ok_or_else(|| Error::internal("kept columns of different lengths"))?;
+            .ok_or_else(|| Error::internal("cached columns have different lengths"))?;
         let count = columns.first().map_or(0, |c| c.len());
         let columns = if self.schema.fields().is_empty() { vec![] } else { columns };
         RecordBatch::try_new_with_options(
@@ -250,7 +255,7 @@ impl ColumnBatches {
             columns,
             &RecordBatchOptions::new().with_row_count(Some(count)),
         )
-        .map_err(|e| Error::internal(format!("kept columns do not fit together: {e}")))
+        .map_err(|e| Error::internal(format!("could not build a record batch from cached columns: {e}")))
     }
 }
 
@@ -268,7 +273,7 @@ impl Iterator for ColumnBatches {
     }
 }
 
-/// Records the range for serializability, as reading the rows would have.
+/// Records the range in the read set for serializability checks, as an uncached scan would.
 fn note_read(view: &View, codec: &TableCodec, fragment: u32, plan: &ScanPlan) -> Result<()> {
     let (lower, upper) = codec.range(fragment, plan.index, &plan.lower, &plan.upper)?;
     view.note_range(lower, upper);

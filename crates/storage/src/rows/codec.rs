@@ -1,8 +1,10 @@
-//! How one table's rows, keys and index entries are laid out: computed once per version of its definition.
+//! Encoding of a table's rows, keys and index entries. The layout is computed once per version of the table definition.
 //!
-//! An index entry's key is the indexed values, each with a mark for NULL. Where the index is unique and no value is NULL the entry's
-//! payload names the row (`FF FF` and its key); otherwise the row's key is appended to the entry's key, which keeps entries apart,
-//! and the payload says where it begins (`u16`). The writer of an entry holds the exclusive lock on its unique values.
+//! The key of an index entry consists of the indexed values, each preceded by a NULL marker. If the index is unique and
+//! no value is NULL, the payload is `FF FF` followed by the row key. Otherwise the row key is appended to the entry key
+//! to make it distinct, and the payload is the offset of the row key (`u16`).
+//!
+//! Invariant: a transaction that writes an entry holds the exclusive lock on the entry's unique values.
 
 use super::key::{byte_range, describe, encode_value, key_prefix};
 use super::row::{RowReader, corrupt};
@@ -11,15 +13,15 @@ use fjall::Slice;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Payload of an entry that names its row itself.
+/// Payload prefix that indicates that the row key follows in the payload.
 const NAMED: [u8; 2] = [0xff; 2];
 
-/// A table's layout.
+/// Encoder and decoder for one table's rows, keys and index entries.
 pub struct TableCodec {
     pub(crate) table: Arc<Table>,
     /// Slot and type of each live column.
     pub(crate) slots: Vec<(u16, SqlType)>,
-    /// Position and type of each column of the key.
+    /// Position and type of each key column.
     pub(crate) key: Vec<(usize, SqlType)>,
     pub(crate) indexes: Vec<IndexCodec>,
 }
@@ -31,24 +33,24 @@ pub(crate) struct IndexCodec {
     pub(crate) columns: Vec<(usize, SqlType)>,
 }
 
-/// An entry to be written.
+/// An encoded index entry.
 pub(crate) struct Entry {
     pub(crate) key: Vec<u8>,
     pub(crate) payload: Vec<u8>,
-    /// Whether no other row may have these values: then the key is the values alone.
+    /// True if no other row may have the same values. The key then consists of the values only.
     pub(crate) exclusive: bool,
 }
 
 impl TableCodec {
-    /// The layout of a table.
+    /// Computes the layout of `table`.
     ///
     /// # Errors
-    /// `Internal` when the definition refers to columns that it does not have.
+    /// Returns `Internal` if the key or an index refers to a column that does not exist.
     pub fn new(table: Arc<Table>) -> Result<Self> {
         let column = |id: &ColumnId| -> Result<(usize, SqlType)> {
             let at = table
                 .position(*id)
-                .ok_or_else(|| Error::internal(format!("table {} has no column {id}", table.name)))?;
+                .ok_or_else(|| Error::internal(format!("table \"{}\" has no column {id}", table.name)))?;
             Ok((at, table.columns[at].ty.clone()))
         };
         let index = |index: &Index| -> Result<IndexCodec> {
@@ -67,7 +69,7 @@ impl TableCodec {
         })
     }
 
-    /// The table as it was when the layout was computed.
+    /// Returns the table definition that the layout was computed from.
     pub fn table(&self) -> &Arc<Table> {
         &self.table
     }
@@ -76,18 +78,23 @@ impl TableCodec {
         self.indexes
             .iter()
             .find(|index| index.id == id)
-            .ok_or_else(|| Error::internal(format!("table {} has no index {id}", self.table.name)))
+            .ok_or_else(|| Error::internal(format!("table \"{}\" has no index {id}", self.table.name)))
     }
 
-    /// The numbering of the locks on keys of an order (0: rows) of the table: the same in all fragments and at all sites.
+    /// Returns the lock namespace for the keys of `index` (0 is the primary key). All fragments and sites of the table
+    /// use the same namespace.
     pub(crate) fn locks(&self, index: u16) -> u64 {
         u64::from(self.table.id.0) << 16 | u64::from(index)
     }
 
-    /// The stored key of the row with these key values. What follows the prefix of 6 bytes is what locks are taken on.
+    /// Encodes primary key values as a storage key. Row locks are taken on the part after the 6-byte prefix.
     pub(crate) fn row_key(&self, fragment: u32, values: &[Value]) -> Result<Vec<u8>> {
         if values.len() != self.key.len() {
-            return Err(Error::internal(format!("{} values for a key of {}", values.len(), self.key.len())));
+            return Err(Error::internal(format!(
+                "wrong number of key values: got {}, expected {}",
+                values.len(),
+                self.key.len()
+            )));
         }
         let mut key = key_prefix(fragment, 0);
         for ((_, ty), value) in self.key.iter().zip(values) {
@@ -96,7 +103,7 @@ impl TableCodec {
         Ok(key)
     }
 
-    /// The stored key of a row.
+    /// Returns the storage key of `row`.
     pub(crate) fn key_of(&self, fragment: u32, row: &[Value]) -> Result<Vec<u8>> {
         self.check(row)?;
         let mut key = key_prefix(fragment, 0);
@@ -111,17 +118,17 @@ impl TableCodec {
             return Ok(());
         }
         Err(Error::internal(format!(
-            "a row of {} values for table {} of {} columns",
+            "row has {} values, but table \"{}\" has {} columns",
             row.len(),
             self.table.name,
             self.slots.len()
         )))
     }
 
-    /// The row in a stored form.
+    /// Decodes a stored row.
     ///
     /// # Errors
-    /// `DataCorrupted`, naming the table.
+    /// Returns `DataCorrupted`, with the table name, if the payload is invalid.
     pub fn decode(&self, payload: &[u8]) -> Result<Row> {
         let decode = || -> Result<Row> {
             let reader = RowReader::new(payload)?;
@@ -131,12 +138,12 @@ impl TableCodec {
         decode().map_err(|e| self.named(e))
     }
 
-    /// Adds the table's name to an error of decoding.
+    /// Adds the table name to a decoding error.
     pub(crate) fn named(&self, error: Error) -> Error {
         Error::new(error.kind(), format!("table {}: {}", self.table.name, error.message())).table(&self.table.name)
     }
 
-    /// The entry of a row whose stored key is `row_key`.
+    /// Encodes the index entry of the row whose storage key is `row_key`.
     pub(crate) fn entry(&self, index: &IndexCodec, fragment: u32, row: &[Value], row_key: &[u8]) -> Result<Entry> {
         self.check(row)?;
         let mut key = key_prefix(fragment, index.id);
@@ -146,7 +153,7 @@ impl TableCodec {
             null |= row[*at].is_null();
             encode_value(ty, &row[*at], true, &mut key)?;
         }
-        // The fragment and index in front of the row's key are known from the entry's.
+        // Omit the row key's prefix, which can be reconstructed from the entry's.
         let row_key = &row_key[prefix..];
         if index.unique && !null {
             return Ok(Entry { key, payload: [&NAMED, row_key].concat(), exclusive: true });
@@ -162,7 +169,7 @@ impl TableCodec {
             .table(&self.table.name)
     }
 
-    /// The stored key of the row that an entry leads to.
+    /// Returns the storage key of the row that an index entry points to.
     pub(crate) fn row_of_entry(&self, fragment: u32, key: &[u8], payload: &[u8]) -> Result<Vec<u8>> {
         let damaged = || self.named(corrupt("index entry"));
         let (head, named) = payload.split_at_checked(2).ok_or_else(damaged)?;
@@ -176,10 +183,15 @@ impl TableCodec {
         Ok(row_key)
     }
 
-    /// The encoded values and the stored key of a unique index's entry; `None` when a value is NULL, which equals nothing.
+    /// Returns the storage key of the unique index entry for `values`. Returns `None` if a value is NULL, because NULL
+    /// equals no value.
     pub(crate) fn unique_entry(&self, index: &IndexCodec, fragment: u32, values: &[Value]) -> Result<Option<Vec<u8>>> {
         if values.len() != index.columns.len() {
-            return Err(Error::internal(format!("{} values for index {:?}", values.len(), index.name)));
+            return Err(Error::internal(format!(
+                "wrong number of values ({}) for index {:?}",
+                values.len(),
+                index.name
+            )));
         }
         if values.iter().any(Value::is_null) {
             return Ok(None);
@@ -191,7 +203,7 @@ impl TableCodec {
         Ok(Some(key))
     }
 
-    /// The bytes of a range of an order (0: rows).
+    /// Converts a key range of `index` (0 is the primary key) to a range of storage keys.
     pub(crate) fn range(
         &self,
         fragment: u32,
@@ -204,7 +216,7 @@ impl TableCodec {
         Ok((Bound::Included(Slice::from(from)), to.map_or(Bound::Unbounded, |to| Bound::Excluded(Slice::from(to)))))
     }
 
-    /// The error of a second row with the same values.
+    /// Builds the unique violation error for `row`.
     pub(crate) fn duplicate(&self, index: Option<&IndexCodec>, row: &[Value]) -> Error {
         let (name, columns) = match index {
             Some(index) => (index.name.as_str(), &index.columns),

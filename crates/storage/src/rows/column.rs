@@ -1,7 +1,7 @@
-//! Arrow columns filled straight from stored cells, without a [`Value`] in between.
+//! Builds Arrow columns directly from stored cells, without an intermediate [`Value`].
 //!
-//! Invariant: what a column receives is what [`super::RowReader::value`] would return for the same cell, in the Arrow form of
-//! [`SqlType::arrow`].
+//! Invariant: each appended value equals the result of [`super::RowReader::value`] for the same cell, in the Arrow
+//! representation given by [`SqlType::arrow`].
 
 use super::row::{Cell, corrupt, encode_row, fixed, next_element, numeric, utf8};
 use arrow_array::builder::{
@@ -15,13 +15,13 @@ use arrow_schema::{DataType, Field};
 use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
 use std::sync::Arc;
 
-/// Bytes reserved per text at first; the buffers grow from there.
+/// Initial buffer capacity per text or binary value, in bytes. The buffers grow as needed.
 const TEXT_GUESS: usize = 16;
 
-/// A column under construction.
+/// A builder for one Arrow column.
 pub(crate) struct Column {
     target: Target,
-    /// The stored form of what rows read that were written before the column was added.
+    /// The encoded value for rows that were written before the column was added.
     missing: Option<Vec<u8>>,
 }
 
@@ -47,7 +47,7 @@ impl Column {
         let missing = if missing.is_null() {
             None
         } else {
-            // The cell as a row would hold it.
+            // Encode the value as it would be stored in a row.
             let mut row = Vec::new();
             encode_row(&[(0, ty.clone())], std::slice::from_ref(missing), &mut row)?;
             match super::RowReader::new(&row)?.cell(0)? {
@@ -72,7 +72,7 @@ impl Column {
     }
 }
 
-/// An interval's text as Arrow counts it.
+/// Parses a stored interval, which is text, into Arrow's representation.
 fn interval(stored: &str) -> Result<IntervalMonthDayNano> {
     let span = text::parse_interval(stored)?;
     Ok(IntervalMonthDayNano::new(span.months, span.days, span.nanos()?))
@@ -121,7 +121,7 @@ impl Target {
             SqlType::Interval => Target::Interval(IntervalMonthDayNanoBuilder::with_capacity(rows)),
             SqlType::Array(item) => {
                 let DataType::List(field) = ty.arrow() else {
-                    return Err(Error::internal("an array type that Arrow does not carry as a list"));
+                    return Err(Error::internal("array type does not map to an Arrow list"));
                 };
                 Target::List {
                     field,

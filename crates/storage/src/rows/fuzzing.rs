@@ -1,7 +1,8 @@
-//! What must hold of the stored forms for any bytes, whoever makes them up: proptest (below) or a coverage-guided fuzzer (`fuzz/`).
+//! Properties of the storage encodings that must hold for any input. They are run by proptest (below) and by the
+//! coverage-guided fuzzer in `fuzz/`.
 //!
-//! Each property takes a string of bytes, out of which it draws types, values and damage, so that one harness serves both, and what
-//! a fuzzer finds can be pasted into a test as it is. A property fails by panicking.
+//! Each property takes a byte string and derives types, values and corruptions from it. One harness therefore serves
+//! both drivers, and a failing fuzzer input can be pasted into a test unchanged. A property fails by panicking.
 
 use super::batch::BatchBuilder;
 use super::codec::TableCodec;
@@ -21,7 +22,7 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Draws decisions from bytes; when they run out, the simplest ones.
+/// A generator that derives its choices from input bytes. When the input is exhausted, it makes the simplest choices.
 struct Draw<'a>(&'a [u8]);
 
 impl Draw<'_> {
@@ -43,7 +44,7 @@ impl Draw<'_> {
         (0..self.below(most + 1)).map(|_| self.byte()).collect()
     }
 
-    /// Integers: small ones, the ends of the range, or any.
+    /// Generates an integer that is small, near a limit of the range, or arbitrary.
     fn integer(&mut self, bits: u32) -> i128 {
         let (low, high) = (i128::MIN >> (128 - bits), i128::MAX >> (128 - bits));
         match self.below(8) {
@@ -86,7 +87,7 @@ impl Draw<'_> {
         }
     }
 
-    /// A value, with bytes that keys must escape, numbers at their limits, NaN and both zeros.
+    /// Generates a value, favoring edge cases: bytes that keys must escape, numeric limits, NaN and signed zeros.
     fn value(&mut self, ty: &SqlType, nullable: bool) -> Value {
         if nullable && self.below(6) == 0 {
             return Value::Null;
@@ -135,7 +136,7 @@ impl Draw<'_> {
             SqlType::Time(_) => Value::Time(self.integer(64).rem_euclid(86_400_000_000) as i64),
             SqlType::Timestamp(_) => Value::Timestamp(self.integer(64) as i64),
             SqlType::TimestampTz(_) => Value::TimestampTz(self.integer(64) as i64),
-            SqlType::Interval => unreachable!("no interval is drawn"),
+            SqlType::Interval => unreachable!("intervals are never generated"),
             SqlType::Array(item) => {
                 let length = self.below(4);
                 Value::Array((0..length).map(|_| self.value(item, true)).collect())
@@ -143,7 +144,7 @@ impl Draw<'_> {
         }
     }
 
-    /// Damages bytes in one of the ways in which files are damaged.
+    /// Simulates file corruption by flipping bits, overwriting, truncating, inserting or deleting bytes.
     fn damage(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.below(3) {
             let at = usize::from(u16::from_be_bytes(self.array())) % (bytes.len() + 1);
@@ -164,7 +165,7 @@ impl Draw<'_> {
     }
 }
 
-/// The same value, to the bit (but for the payloads of NaNs).
+/// Returns true if the values are bitwise identical, ignoring NaN payloads.
 fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Float4(a), Value::Float4(b)) => a.to_bits() == b.to_bits() || (a.is_nan() && b.is_nan()),
@@ -174,7 +175,7 @@ fn same(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// The order in an index: as PostgreSQL orders values, NULL last, within arrays too.
+/// Compares values in PostgreSQL's index order: NULL sorts last, also within arrays.
 fn order(a: &Value, b: &Value) -> Ordering {
     match (a, b) {
         (Value::Array(a), Value::Array(b)) => {
@@ -185,7 +186,7 @@ fn order(a: &Value, b: &Value) -> Ordering {
     }
 }
 
-/// The value at a place of an Arrow array of a type.
+/// Returns the element at index `at` of an Arrow array of type `ty`.
 fn of_array(ty: &SqlType, array: &ArrayRef, at: usize) -> Value {
     if array.is_null(at) {
         return Value::Null;
@@ -213,7 +214,7 @@ fn of_array(ty: &SqlType, array: &ArrayRef, at: usize) -> Value {
         SqlType::Time(_) => Value::Time(array.as_primitive::<Time64MicrosecondType>().value(at)),
         SqlType::Timestamp(_) => Value::Timestamp(array.as_primitive::<TimestampMicrosecondType>().value(at)),
         SqlType::TimestampTz(_) => Value::TimestampTz(array.as_primitive::<TimestampMicrosecondType>().value(at)),
-        SqlType::Interval => unreachable!("no interval is drawn"),
+        SqlType::Interval => unreachable!("intervals are never generated"),
         SqlType::Array(item) => {
             let items = array.as_list::<i32>().value(at);
             Value::Array((0..items.len()).map(|at| of_array(item, &items, at)).collect())
@@ -250,11 +251,13 @@ fn codec(columns: &[(u16, SqlType)], indexes: Vec<Index>) -> TableCodec {
         on_replica_down: Default::default(),
         splitting: Default::default(),
     };
-    TableCodec::new(Arc::new(table)).expect("the key and the indexes name columns of the table")
+    TableCodec::new(Arc::new(table)).expect("the key and the indexes should refer to existing columns")
 }
 
-/// Rows: what is written comes back; damage gives values of the right type or `DataCorrupted`, never a panic, and never bytes from
-/// behind the row; the Arrow form and the values of a stored row agree, also on whether it is damaged.
+/// Checks the row encoding:
+/// - Rows round-trip.
+/// - Decoding a corrupt row returns values of the right type or `DataCorrupted`. It never panics or reads past the row.
+/// - Decoding to Arrow and decoding to values agree, including on whether the row is corrupt.
 pub fn rows(data: &[u8]) {
     let mut draw = Draw(data);
     let mut columns: Vec<(u16, SqlType)> = vec![];
@@ -264,21 +267,25 @@ pub fn rows(data: &[u8]) {
     }
     let row: Row = columns.iter().map(|(_, ty)| draw.value(ty, true)).collect();
     let mut stored = vec![];
-    encode_row(&columns, &row, &mut stored).expect("values of the columns' types");
+    encode_row(&columns, &row, &mut stored).expect("values should match the column types");
 
     let missing = Value::Text("added later".into());
-    let reader = RowReader::new(&stored).expect("a row just written");
+    let reader = RowReader::new(&stored).expect("a freshly encoded row should be readable");
     for ((slot, ty), value) in columns.iter().zip(&row) {
-        let back = reader.value(*slot, ty, &missing).expect("a row just written");
-        assert!(same(&back, value), "{ty}: {value:?} came back as {back:?}");
+        let back = reader.value(*slot, ty, &missing).expect("a freshly encoded row should be readable");
+        assert!(same(&back, value), "{ty}: {value:?} was decoded as {back:?}");
     }
     let last = columns.last().map_or(0, |(slot, _)| *slot);
     for slot in (0..last).filter(|slot| columns.iter().all(|(taken, _)| taken != slot)) {
-        assert_eq!(reader.value(slot, &SqlType::Text, &missing).ok(), Some(Value::Null), "a slot between columns");
+        assert_eq!(
+            reader.value(slot, &SqlType::Text, &missing).ok(),
+            Some(Value::Null),
+            "an unused slot should read as NULL"
+        );
     }
     assert_eq!(reader.value(last + 1, &SqlType::Text, &missing).ok(), Some(missing.clone()));
 
-    // Nothing behind the row is read, and nothing in place of what is cut off.
+    // Trailing bytes must be ignored, and a truncated row must never yield wrong values.
     let longer = [&stored[..], &[0xa5; 9]].concat();
     let cut = &stored[..usize::from(u16::from_be_bytes(draw.array())) % (stored.len() + 1)];
     for (bytes, whole) in [(&longer[..], true), (cut, false)] {
@@ -299,7 +306,7 @@ pub fn rows(data: &[u8]) {
     damaged_row(&columns, draw.0);
 }
 
-/// Reads bytes that need not be a row in every way in which rows are read.
+/// Decodes arbitrary bytes through every read path and checks that the results agree.
 fn damaged_row(columns: &[(u16, SqlType)], stored: &[u8]) {
     let codec = codec(columns, vec![]);
     let values = codec.decode(stored);
@@ -308,26 +315,29 @@ fn damaged_row(columns: &[(u16, SqlType)], stored: &[u8]) {
     }
     for (at, (slot, ty)) in columns.iter().enumerate() {
         let value = RowReader::new(stored).and_then(|reader| reader.value(*slot, ty, &Value::Null));
-        let mut batch = BatchBuilder::new(&codec, &[at], 1).expect("a column of the table");
+        let mut batch = BatchBuilder::new(&codec, &[at], 1).expect("the column should exist");
         let arrow = batch.push(stored).and_then(|()| batch.finish());
         match (value, arrow) {
             (Ok(value), Ok(arrow)) => {
                 let carried = of_array(ty, arrow.column(0), 0);
                 assert!(same(&value, &carried), "{ty}: {value:?} is {carried:?} in Arrow");
-                // Whoever gets it can show it, and look for it.
+                // Any decoded value can be formatted as text and encoded as a key.
                 text::to_text(ty, &value);
-                encode_value(ty, &value, true, &mut vec![]).expect("a value of the type");
+                encode_value(ty, &value, true, &mut vec![]).expect("the value should match its type");
             }
             (Err(value), Err(arrow)) => {
                 assert_eq!((value.kind(), arrow.kind()), (ErrorKind::DataCorrupted, ErrorKind::DataCorrupted))
             }
-            (value, arrow) => panic!("{ty}: as a value {value:?}, in Arrow {arrow:?}"),
+            (value, arrow) => panic!("{ty}: value decoding returned {value:?}, but Arrow decoding returned {arrow:?}"),
         }
     }
 }
 
-/// Keys: the order of the bytes is the order of the values, column by column; no key begins another; a range of keys holds exactly
-/// the keys within its bounds; an index entry leads to its row, and a damaged one to `DataCorrupted` or to some key.
+/// Checks the key encoding:
+/// - Byte order matches value order, column by column.
+/// - No key is a proper prefix of another.
+/// - An encoded range contains exactly the keys within its bounds.
+/// - An index entry resolves to its row. A corrupt entry yields `DataCorrupted` or an arbitrary key.
 pub fn keys(data: &[u8]) {
     let mut draw = Draw(data);
     let nullable = draw.below(2) == 1;
@@ -337,7 +347,7 @@ pub fn keys(data: &[u8]) {
     let encode = |values: &[Value]| {
         let mut out = prefix.clone();
         for ((_, ty), value) in types.iter().zip(values) {
-            encode_value(ty, value, nullable, &mut out).expect("a value of the type");
+            encode_value(ty, value, nullable, &mut out).expect("the value should match its type");
         }
         out
     };
@@ -346,7 +356,7 @@ pub fn keys(data: &[u8]) {
     };
 
     let mut tuples: Vec<Row> = (0..4).map(|_| tuple(&mut draw)).collect();
-    // Neighbours: equal but for one column.
+    // Add a tuple that differs from the first in at most one column.
     let mut near = tuples[0].clone();
     let at = draw.below(types.len());
     near[at] = draw.value(&types[at].1, nullable);
@@ -356,7 +366,10 @@ pub fn keys(data: &[u8]) {
         for (b, key_b) in tuples.iter().zip(&encoded) {
             let expected = compare(a, b);
             assert_eq!(key_a.cmp(key_b), expected, "{types:?}: {a:?} and {b:?}");
-            assert!(expected.is_eq() || !key_a.starts_with(key_b), "{types:?}: {b:?} begins {a:?}");
+            assert!(
+                expected.is_eq() || !key_a.starts_with(key_b),
+                "{types:?}: the key of {b:?} is a prefix of the key of {a:?}"
+            );
         }
     }
 
@@ -369,9 +382,10 @@ pub fn keys(data: &[u8]) {
         }
     };
     let (lower, upper) = (bound(&tuples[1]), bound(&tuples[2]));
-    let (from, to) = byte_range(&prefix, &types, nullable, &lower, &upper).expect("values of the types");
+    let (from, to) =
+        byte_range(&prefix, &types, nullable, &lower, &upper).expect("the bounds should match the key types");
     for (values, key) in tuples.iter().zip(&encoded) {
-        // `zip` compares with as many columns as the bound has.
+        // `zip` compares only as many columns as the bound has.
         let above = match &lower {
             Bound::Unbounded => true,
             Bound::Included(bound) => compare(values, bound).is_ge(),
@@ -388,7 +402,7 @@ pub fn keys(data: &[u8]) {
     entries(&mut draw);
 }
 
-/// Entries of an index over all columns of a table whose key is its first one.
+/// Checks the entries of an index on all columns of a table whose primary key is the first column.
 fn entries(draw: &mut Draw<'_>) {
     let columns: Vec<(u16, SqlType)> = (0..=draw.below(3) as u16).map(|slot| (slot, draw.sql_type())).collect();
     let index = Index {
@@ -401,10 +415,10 @@ fn entries(draw: &mut Draw<'_>) {
     let codec = codec(&columns, vec![index]);
     let mut row: Row = columns.iter().map(|(_, ty)| draw.value(ty, true)).collect();
     row[0] = draw.value(&columns[0].1, false);
-    let row_key = codec.key_of(7, &row).expect("a row of the table");
-    let index = codec.index(1).expect("the index of the table");
+    let row_key = codec.key_of(7, &row).expect("the row should match the table");
+    let index = codec.index(1).expect("the index should exist");
     let Ok(entry) = codec.entry(index, 7, &row, &row_key) else {
-        // Values that are too long for an index.
+        // The values are too long for an index entry.
         return;
     };
     assert_eq!(codec.row_of_entry(7, &entry.key, &entry.payload).ok().as_ref(), Some(&row_key));
@@ -421,7 +435,8 @@ fn entries(draw: &mut Draw<'_>) {
 mod tests {
     use proptest::prelude::*;
 
-    /// `PROPTEST_CASES` asks for more; a failure prints the smallest input found and how to repeat it.
+    /// Returns the proptest configuration. `PROPTEST_CASES` overrides the number of cases. A failure prints the minimal
+    /// input and how to reproduce it.
     fn cases(default: u32) -> ProptestConfig {
         let asked = std::env::var("PROPTEST_CASES").ok().and_then(|n| n.parse().ok());
         ProptestConfig::with_cases(asked.unwrap_or(default))

@@ -1,24 +1,28 @@
-//! Keys whose byte order is the order of the values (memcomparable encoding).
+//! Order-preserving (memcomparable) key encoding.
 //!
-//! Invariants, for values `a`, `b` of one column type: `encode(a) < encode(b)` exactly if `a` sorts before `b` (text by its bytes,
-//! NaN above all numbers, -0 equal to 0, NULL last where NULLs are possible), and no encoding is a proper prefix of another. So the
-//! concatenation of columns orders as the tuple does, and all keys that begin with some values are one range of bytes.
-//! Keys are never decoded: rows hold all their columns.
+//! Invariants, for values `a` and `b` of one column type:
+//! - `encode(a) < encode(b)` if and only if `a` sorts before `b`. Text sorts bytewise, NaN sorts above all numbers, -0
+//!   equals 0, and NULL sorts last in nullable columns.
+//! - No encoding is a proper prefix of another.
+//!
+//! Concatenated columns therefore sort like tuples, and all keys with the same leading values form one contiguous byte
+//! range. Keys are never decoded, because rows store all their columns.
 
 use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
 use std::ops::Bound;
 
-/// Before a value, where NULL is possible.
+/// Marker that precedes a non-NULL value in a nullable column.
 const PRESENT: u8 = 1;
-/// NULL: after all values.
+/// Marker for NULL. Sorts after all values.
 const NULL: u8 = 2;
-/// After the last element of an array: before all values.
+/// Array terminator. Sorts before all elements.
 const END: u8 = 0;
 
-/// Appends the encoding of a value of a type. `nullable` columns (those of indexes) carry a mark in front.
+/// Appends the key encoding of `value` to `out`. In `nullable` columns (index columns), a marker byte comes first.
 ///
 /// # Errors
-/// `NotNullViolation` for NULL where it cannot be; `DatatypeMismatch` when the value is not of the type.
+/// Returns `NotNullViolation` for NULL in a non-nullable column, and `DatatypeMismatch` if the value is not of type
+/// `ty`.
 pub fn encode_value(ty: &SqlType, value: &Value, nullable: bool, out: &mut Vec<u8>) -> Result<()> {
     if nullable {
         if value.is_null() {
@@ -65,7 +69,7 @@ fn integer<T: TryFrom<i64>>(ty: &SqlType, value: &Value) -> Result<T> {
     value.as_i64().and_then(|v| T::try_from(v).ok()).ok_or_else(|| mismatch(ty, value))
 }
 
-/// An unscaled number at another scale, if that loses nothing.
+/// Rescales the decimal mantissa `value` from `scale` to `wanted`. Returns `None` on overflow or loss of digits.
 pub(crate) fn at_scale(value: i128, scale: i8, wanted: i8) -> Option<i128> {
     if scale == wanted {
         return Some(value);
@@ -86,7 +90,8 @@ fn flip64(v: i64) -> [u8; 8] {
     ((v as u64) ^ (1 << 63)).to_be_bytes()
 }
 
-/// IEEE 754 numbers order as sign and magnitude: flip all bits of negative ones, the sign of the others.
+/// Encodes a float in sort order. IEEE 754 uses sign and magnitude, so this flips all bits of a negative number and
+/// only the sign bit of any other.
 fn float32(v: f32) -> [u8; 4] {
     let bits = if v.is_nan() { f32::NAN.to_bits() & !(1 << 31) } else { (v + 0.0).to_bits() };
     (if bits >> 31 == 1 { !bits } else { bits | 1 << 31 }).to_be_bytes()
@@ -97,7 +102,7 @@ fn float64(v: f64) -> [u8; 8] {
     (if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }).to_be_bytes()
 }
 
-/// Bytes with 00 written as 00 FF, ended by 00 01.
+/// Appends `bytes`, escaping `00` as `00 FF`, followed by the terminator `00 01`.
 fn escaped(bytes: &[u8], out: &mut Vec<u8>) {
     for part in bytes.split_inclusive(|b| *b == 0) {
         out.extend_from_slice(part);
@@ -108,7 +113,7 @@ fn escaped(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&[0, 1]);
 }
 
-/// The prefix of all keys of one order of one fragment.
+/// Returns the prefix shared by all keys of one index of one fragment. Index 0 is the primary key.
 pub fn key_prefix(fragment: u32, index: u16) -> Vec<u8> {
     let mut prefix = Vec::with_capacity(24);
     prefix.extend_from_slice(&fragment.to_be_bytes());
@@ -116,7 +121,8 @@ pub fn key_prefix(fragment: u32, index: u16) -> Vec<u8> {
     prefix
 }
 
-/// The least byte string above all those that begin with `prefix`; `None`: there is none.
+/// Returns the smallest byte string that is greater than all strings starting with `prefix`, or `None` if there is
+/// none.
 pub(crate) fn after_prefix(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
     while let Some(last) = prefix.pop() {
         if last < 0xff {
@@ -127,13 +133,13 @@ pub(crate) fn after_prefix(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
     None
 }
 
-/// A range of bytes: from the first, included, to the second, excluded if there is one.
+/// A byte range with an inclusive start and an optional exclusive end.
 pub(crate) type ByteRange = (Vec<u8>, Option<Vec<u8>>);
 
-/// The bytes of a range of keys, each bound being a prefix of the key's columns, below `prefix`.
+/// Converts a key range to a byte range under `prefix`. Each bound holds values for the leading key columns.
 ///
 /// # Errors
-/// Those of [`encode_value`].
+/// See [`encode_value`].
 pub(crate) fn byte_range(
     prefix: &[u8],
     types: &[(usize, SqlType)],
@@ -143,7 +149,7 @@ pub(crate) fn byte_range(
 ) -> Result<ByteRange> {
     let encode = |values: &[Value]| -> Result<Vec<u8>> {
         if values.len() > types.len() {
-            return Err(Error::internal("a key range names more columns than the key has"));
+            return Err(Error::internal("key range bound has more columns than the key"));
         }
         let mut out = prefix.to_vec();
         for ((_, ty), value) in types.iter().zip(values) {
@@ -151,7 +157,7 @@ pub(crate) fn byte_range(
         }
         Ok(out)
     };
-    // `None` for a lower bound: nothing can lie above it.
+    // `None` means that no key is greater than the lower bound, so the range is empty.
     let from = match lower {
         Bound::Unbounded => Some(prefix.to_vec()),
         Bound::Included(values) => Some(encode(values)?),
@@ -168,7 +174,7 @@ pub(crate) fn byte_range(
     })
 }
 
-/// `(a, b)=(1, x)`, for the detail of a violated constraint.
+/// Formats columns as `(a, b)=(1, x)` for the DETAIL of a constraint violation.
 pub(crate) fn describe<'a>(columns: impl Iterator<Item = (&'a str, &'a SqlType, &'a Value)>) -> String {
     let (mut names, mut values) = (Vec::new(), Vec::new());
     for (name, ty, value) in columns {

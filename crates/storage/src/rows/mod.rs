@@ -1,8 +1,9 @@
-//! Rows and indexes over the key-value layer.
+//! Rows and indexes on top of the key-value layer.
 //!
-//! Layout of a site's key space: `[fragment: 4 bytes, big endian][index: 2 bytes, big endian][key]`. Index 0 is the rows
-//! themselves, ordered by the table's key; the others hold entries that lead to a row's key. One fragment is thus one contiguous
-//! range, dropped by purging its prefix. What leaderless tables keep besides is in `leaderless`.
+//! Keys in a site's key space have the layout `[fragment: 4 bytes, big endian][index: 2 bytes, big endian][key]`. Index
+//! 0 holds the rows, ordered by the table's key. The other indexes hold entries that point to a row's key. A fragment
+//! is therefore one contiguous range and is dropped by purging its prefix. The additional data of leaderless tables is
+//! described in `leaderless`.
 
 mod batch;
 mod cache;

@@ -1,6 +1,7 @@
-//! Reading rows: by key, and in ranges of the table's key or of an index.
+//! Point lookups, and range scans over the primary key or an index.
 //!
-//! Invariant: a scan reads rows and index entries from one frozen view, so every entry leads to its row; one that does not is damage.
+//! Invariant: a scan reads rows and index entries from the same immutable view, so every entry points to an existing
+//! row. A dangling entry indicates corruption.
 
 use super::batch::BatchBuilder;
 use super::cache::{ColumnBatches, ColumnCache};
@@ -12,30 +13,30 @@ use atoll_model::{Result, Row, Value};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Which rows of a fragment to read, and what of them.
+/// The rows and columns to read from a fragment.
 #[derive(Clone, Debug)]
 pub struct ScanPlan {
-    /// Positions of the columns to return; none: only the number of rows counts.
+    /// Positions of the columns to return. If empty, only row counts are returned.
     pub columns: Vec<usize>,
-    /// The index whose order to follow; 0: the table's key.
+    /// The index to scan, or 0 for the primary key.
     pub index: u16,
-    /// Lower bound, a prefix of the order's columns.
+    /// Lower bound, as values for the leading columns of the index.
     pub lower: Bound<Vec<Value>>,
     /// Upper bound.
     pub upper: Bound<Vec<Value>>,
-    /// Backwards.
+    /// True to scan in descending order.
     pub reverse: bool,
-    /// Stop after so many rows.
+    /// Maximum number of rows to return.
     pub limit: Option<usize>,
     /// Rows per batch.
     pub batch_size: usize,
 }
 
-/// Batches of rows, as they are asked for.
+/// A lazy iterator over record batches.
 pub enum Batches {
-    /// From the rows.
+    /// Batches decoded from stored rows.
     Rows(Box<RowBatches>),
-    /// From kept columns.
+    /// Batches served through the column cache.
     Columns(Box<ColumnBatches>),
 }
 
@@ -54,7 +55,7 @@ impl Iterator for Batches {
 pub struct RowBatches {
     codec: Arc<TableCodec>,
     fragment: u32,
-    /// Where rows are looked up when an index is followed.
+    /// The view in which an index scan looks up rows.
     rows: Option<View>,
     scan: Scan,
     builder: BatchBuilder,
@@ -62,27 +63,27 @@ pub struct RowBatches {
 }
 
 impl TableCodec {
-    /// The row with this key in the transaction's view.
+    /// Returns the row with primary key `key` in the transaction's view.
     ///
     /// # Errors
-    /// `DataCorrupted`, `Io`.
+    /// Returns `DataCorrupted` or `Io` if the read fails.
     pub fn get(&self, txn: &Txn, space: &Space, fragment: u32, key: &[Value]) -> Result<Option<Row>> {
         let key = self.row_key(fragment, key)?;
         txn.get(space, &key)?.map(|stored| self.decode(stored.payload())).transpose()
     }
 
-    /// Rows in the transaction's present view, as batches.
+    /// Scans rows in the transaction's current view and returns them as batches.
     ///
     /// # Errors
-    /// `DatatypeMismatch` for bounds that are not of the columns' types.
+    /// Returns `DatatypeMismatch` if a bound does not match the column types.
     pub fn scan(self: &Arc<Self>, txn: &Txn, space: &Arc<Space>, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
         self.scan_view(&txn.view(space), fragment, plan)
     }
 
-    /// The same, through the cache of columns where that can answer.
+    /// Scans rows like [`TableCodec::scan`], using the column cache where possible.
     ///
     /// # Errors
-    /// As [`TableCodec::scan`].
+    /// See [`TableCodec::scan`].
     pub fn scan_cached(
         self: &Arc<Self>,
         txn: &Txn,
@@ -144,7 +145,7 @@ impl Iterator for RowBatches {
     fn next(&mut self) -> Option<Self::Item> {
         if let Err(error) = self.fill() {
             self.left = 0;
-            // What was collected before the error must not come after it.
+            // Discard the partial batch, so that no rows are returned after the error.
             let _ = self.builder.finish();
             return Some(Err(self.codec.named(error)));
         }

@@ -1,14 +1,16 @@
-//! The stored form of a row.
+//! The storage encoding of a row.
 //!
 //! ```text
 //! [version: 4 bits, width of an end: 4 bits][slots: u16][present: 1 bit per slot][end of each slot: u8, u16 or u32][data]
 //! ```
 //!
-//! A slot is a [`ColumnId`](atoll_model::ColumnId): unique in its table for ever, so a row needs no rewriting when columns come and go. A slot beyond the
-//! stored ones is a column that was added later and reads as its `missing` value; the slot of a dropped column is skipped. Ends let
-//! a projection go straight to its columns. All numbers are little endian.
+//! A slot is a [`ColumnId`](atoll_model::ColumnId). Column IDs are never reused within a table, so adding or dropping a
+//! column does not rewrite rows. A slot beyond the stored ones belongs to a column that was added later, and reads as
+//! that column's `missing` value. The slot of a dropped column is skipped. The end offsets give a projection direct
+//! access to its columns. All numbers are little-endian.
 //!
-//! Invariant: decoding arbitrary bytes gives a value or `DataCorrupted`, never a panic (property-tested and fuzzed).
+//! Invariant: decoding arbitrary bytes returns a value or `DataCorrupted` and never panics. Property tests and fuzzing
+//! check this.
 
 use super::key::at_scale;
 use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value};
@@ -16,7 +18,7 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value}
 const VERSION: u8 = 1;
 const HEADER: usize = 3;
 
-/// Makes stored forms of rows, reusing its buffers.
+/// A row encoder with reusable buffers.
 #[derive(Default)]
 pub struct RowEncoder {
     data: Vec<u8>,
@@ -25,13 +27,18 @@ pub struct RowEncoder {
 }
 
 impl RowEncoder {
-    /// Appends the stored form of a row. `slots` gives each value's slot and type.
+    /// Appends the encoding of `row` to `out`. `slots` gives the slot and type of each value.
     ///
     /// # Errors
-    /// `DatatypeMismatch` when a value is not of its column's type; `ProgramLimit` for rows of 4 GiB and more.
+    /// Returns `DatatypeMismatch` if a value does not match its column's type, and `ProgramLimit` for a row of 4 GiB or
+    /// more.
     pub fn encode(&mut self, slots: &[(u16, SqlType)], row: &[Value], out: &mut Vec<u8>) -> Result<()> {
         if slots.len() != row.len() {
-            return Err(Error::internal(format!("a row of {} values for {} columns", row.len(), slots.len())));
+            return Err(Error::internal(format!(
+                "row has {} values, but there are {} columns",
+                row.len(),
+                slots.len()
+            )));
         }
         if slots.windows(2).any(|pair| pair[0].0 >= pair[1].0) {
             return self.encode_unordered(slots, row, out);
@@ -67,22 +74,22 @@ impl RowEncoder {
         Ok(())
     }
 
-    /// Columns out of the order of their slots: none of today's commands makes them.
+    /// Encodes a row whose columns are not in slot order. No DDL command currently produces such a table.
     fn encode_unordered(&mut self, slots: &[(u16, SqlType)], row: &[Value], out: &mut Vec<u8>) -> Result<()> {
         let mut pairs: Vec<_> = slots.iter().cloned().zip(row.iter().cloned()).collect();
         pairs.sort_by_key(|((slot, _), _)| *slot);
         if pairs.windows(2).any(|pair| pair[0].0.0 == pair[1].0.0) {
-            return Err(Error::internal("two columns with one id"));
+            return Err(Error::internal("duplicate column ID"));
         }
         let (slots, row): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
         self.encode(&slots, &row, out)
     }
 }
 
-/// Appends the stored form of one row.
+/// Appends the encoding of one row to `out`.
 ///
 /// # Errors
-/// As [`RowEncoder::encode`].
+/// See [`RowEncoder::encode`].
 pub fn encode_row(slots: &[(u16, SqlType)], row: &[Value], out: &mut Vec<u8>) -> Result<()> {
     RowEncoder::default().encode(slots, row, out)
 }
@@ -103,7 +110,7 @@ fn encode_cell(ty: &SqlType, value: &Value, out: &mut Vec<u8>) -> Result<()> {
         (SqlType::Numeric(limits), Value::Numeric(v, scale)) => {
             let wanted = limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s);
             let v = at_scale(*v, *scale, wanted).ok_or_else(|| mismatch(ty, value))?;
-            // Nearly all numbers fit in half of the width.
+            // Use 8 bytes instead of 16 if the value fits, as nearly all do.
             match i64::try_from(v) {
                 Ok(v) => out.extend_from_slice(&v.to_le_bytes()),
                 Err(_) => out.extend_from_slice(&v.to_le_bytes()),
@@ -116,7 +123,7 @@ fn encode_cell(ty: &SqlType, value: &Value, out: &mut Vec<u8>) -> Result<()> {
         | (SqlType::Timestamp(_), Value::Timestamp(v))
         | (SqlType::TimestampTz(_), Value::TimestampTz(v)) => out.extend_from_slice(&v.to_le_bytes()),
         (SqlType::Array(item), Value::Array(items)) => {
-            // Per element its length, or all ones for NULL, and its bytes.
+            // Each element is stored as its length (`u32::MAX` for NULL) followed by its bytes.
             for value in items {
                 let at = out.len();
                 out.extend_from_slice(&u32::MAX.to_le_bytes());
@@ -136,7 +143,7 @@ fn mismatch(ty: &SqlType, value: &Value) -> Error {
     Error::new(ErrorKind::DatatypeMismatch, format!("{value:?} cannot be stored in a column of type {ty}"))
 }
 
-/// What a slot of a stored row holds.
+/// The content of one slot of a stored row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cell<'a> {
     /// The column did not exist when the row was written.
@@ -158,10 +165,10 @@ pub struct RowReader<'a> {
 }
 
 impl<'a> RowReader<'a> {
-    /// Takes the stored form apart.
+    /// Parses the header of a stored row.
     ///
     /// # Errors
-    /// `DataCorrupted`.
+    /// Returns `DataCorrupted` if the header is invalid or truncated.
     pub fn new(bytes: &'a [u8]) -> Result<Self> {
         let (header, rest) = bytes.split_at_checked(HEADER).ok_or_else(|| corrupt("header"))?;
         let width = usize::from(header[0] & 0xf);
@@ -186,10 +193,10 @@ impl<'a> RowReader<'a> {
         }
     }
 
-    /// What a slot holds.
+    /// Returns the cell in `slot`.
     ///
     /// # Errors
-    /// `DataCorrupted`.
+    /// Returns `DataCorrupted` if its offsets are out of range.
     #[inline]
     pub fn cell(&self, slot: u16) -> Result<Cell<'a>> {
         let slot = usize::from(slot);
@@ -203,10 +210,10 @@ impl<'a> RowReader<'a> {
         self.data.get(start..self.end(slot)).map(Cell::Bytes).ok_or_else(|| corrupt("ends"))
     }
 
-    /// The value of a column.
+    /// Decodes the value in `slot`. Returns `missing` if the row predates the column.
     ///
     /// # Errors
-    /// `DataCorrupted`.
+    /// Returns `DataCorrupted` if the cell is invalid.
     pub fn value(&self, slot: u16, ty: &SqlType, missing: &Value) -> Result<Value> {
         match self.cell(slot)? {
             Cell::Missing => Ok(missing.clone()),
@@ -217,17 +224,17 @@ impl<'a> RowReader<'a> {
 }
 
 pub(crate) fn corrupt(what: &str) -> Error {
-    Error::new(ErrorKind::DataCorrupted, format!("a stored row is damaged ({what})"))
+    Error::new(ErrorKind::DataCorrupted, format!("stored row is corrupted ({what})"))
 }
 
 #[inline]
 pub(crate) fn fixed<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
-    bytes.try_into().map_err(|_| corrupt("length of a value"))
+    bytes.try_into().map_err(|_| corrupt("invalid value length"))
 }
 
 #[inline]
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
-    std::str::from_utf8(bytes).map_err(|_| corrupt("text that is not UTF-8"))
+    std::str::from_utf8(bytes).map_err(|_| corrupt("invalid UTF-8"))
 }
 
 #[inline]
@@ -238,7 +245,7 @@ pub(crate) fn numeric(bytes: &[u8]) -> Result<i128> {
     Ok(i128::from_le_bytes(fixed(bytes)?))
 }
 
-/// Splits the next element off an array's bytes: `Some(None)` is NULL; `None`: there are no more.
+/// Splits the next element off an encoded array. Returns `Some(None)` for a NULL element and `None` at the end.
 pub(crate) fn next_element<'a>(bytes: &mut &'a [u8]) -> Result<Option<Option<&'a [u8]>>> {
     if bytes.is_empty() {
         return Ok(None);

@@ -1,8 +1,9 @@
-//! Writing rows and keeping their index entries and unique values.
+//! Writes rows, maintains their index entries and enforces uniqueness.
 //!
-//! Locks: who inserts a row locks its key; who inserts *or removes* a unique value locks the value. So an insert waits for the
-//! transaction that is removing the value, as in PostgreSQL, and "exists" is decided by committed data alone. The locks on a row to be
-//! updated or deleted are the caller's ([`TableCodec::lock_rows`]).
+//! A transaction that inserts a row locks its key. A transaction that inserts *or removes* a unique value locks that
+//! value. An insert therefore waits for a transaction that is removing the value, as in PostgreSQL, and uniqueness is
+//! checked against committed data only. The caller must lock the rows that it updates or deletes
+//! ([`TableCodec::lock_rows`]).
 
 use super::codec::{Entry, IndexCodec, TableCodec};
 use super::key::describe;
@@ -12,13 +13,13 @@ use atoll_model::{Error, ErrorKind, Result, Row, Value};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Bytes of fragment and index in front of a stored key; locks are taken on what follows.
+/// Length of the fragment and index prefix of a storage key. Locks are taken on the rest of the key.
 pub(super) const PREFIX: usize = 6;
 
-/// New keys in one call from which they are looked up with one scan rather than one by one.
+/// Minimum number of new keys in one call for which they are locked in bulk and checked with a single scan.
 const MANY: usize = 32;
 
-/// One copy of a fragment, as seen by a transaction.
+/// The transaction, replica and lock wait policy for a write.
 #[derive(Clone, Copy)]
 pub struct At<'a> {
     /// The transaction.
@@ -31,48 +32,49 @@ pub struct At<'a> {
     pub wait: LockWait,
 }
 
-/// A change of one row.
+/// A change to one row.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    /// A new row.
+    /// Inserts a row.
     Insert(Row),
-    /// A row in the place of another.
+    /// Replaces a row.
     Update {
-        /// The row as it is.
+        /// The current row.
         old: Row,
-        /// The row as it shall be.
+        /// The replacement row.
         new: Row,
     },
-    /// No more row.
+    /// Deletes a row.
     Delete(Row),
 }
 
-/// What locking a row found.
+/// The result of locking a row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Locked {
-    /// False: another transaction holds it and waiting was not wanted.
+    /// False if another transaction holds the lock and the caller chose not to wait.
     pub locked: bool,
-    /// The newest row.
+    /// The latest version of the row.
     pub row: Option<Row>,
-    /// Whether it differs from the snapshot's.
+    /// True if the latest version differs from the version in the snapshot.
     pub changed: bool,
 }
 
-/// A row on its way into the store.
+/// A row that is about to be written.
 struct Incoming<'a> {
     row: &'a Row,
     key: Vec<u8>,
-    /// The row in whose place it comes.
+    /// The row that it replaces.
     old: Option<&'a Row>,
-    /// Whether the key is new, and so may be taken.
+    /// True if the key is new and must be checked for uniqueness.
     new_key: bool,
 }
 
 impl TableCodec {
-    /// Locks rows by key and reads what they are now.
+    /// Locks rows by key and reads their latest versions.
     ///
     /// # Errors
-    /// `LockTimeout`, `Deadlock`, `SerializationFailure`; `DataCorrupted`, `Io`.
+    /// Returns `LockTimeout`, `Deadlock` or `SerializationFailure` on a conflict, and `DataCorrupted` or `Io` if the
+    /// read fails.
     pub async fn lock_rows(&self, at: At<'_>, keys: &[Vec<Value>], mode: LockMode) -> Result<Vec<Locked>> {
         let At { txn, space, fragment, wait } = at;
         let mut found = Vec::with_capacity(keys.len());
@@ -89,10 +91,10 @@ impl TableCodec {
         Ok(found)
     }
 
-    /// The newest row with these values in a unique index (0: the table's key), the values being locked.
+    /// Locks `values` in a unique index (0 is the primary key) and returns the latest row that has them.
     ///
     /// # Errors
-    /// As [`TableCodec::lock_rows`].
+    /// See [`TableCodec::lock_rows`].
     pub async fn find_unique(&self, at: At<'_>, index: u16, values: &[Value], mode: LockMode) -> Result<Option<Row>> {
         let At { txn, space, fragment, .. } = at;
         let row_key = if index == 0 {
@@ -118,7 +120,7 @@ impl TableCodec {
         }
     }
 
-    /// Locks a stored key of an order of the table; with [`LockWait::Never`], a lock that is held is an error.
+    /// Locks a storage key of `index`. With [`LockWait::Never`], fails if another transaction holds the lock.
     async fn take(&self, at: At<'_>, index: u16, key: &[u8], mode: LockMode) -> Result<()> {
         if at.txn.lock(self.locks(index), &key[PREFIX..], mode, at.wait).await? {
             return Ok(());
@@ -126,16 +128,17 @@ impl TableCodec {
         Err(self.not_available())
     }
 
-    /// The error of a lock that was not to be waited for (`NOWAIT`).
+    /// Builds the error for a lock that is unavailable under `NOWAIT`.
     pub fn not_available(&self) -> Error {
         let table = &self.table.name;
         Error::new(ErrorKind::LockTimeout, format!("could not obtain lock on row in relation \"{table}\""))
     }
 
-    /// Applies changes: first all old rows and entries go, then the new ones are checked and come.
+    /// Applies changes. Removes all old rows and index entries first, then checks and writes the new ones.
     ///
     /// # Errors
-    /// `UniqueViolation`; `LockTimeout`, `Deadlock`; `OutOfMemory`.
+    /// Returns `UniqueViolation` for a duplicate key, `LockTimeout` or `Deadlock` on a lock conflict, and `OutOfMemory`
+    /// if the transaction grows too large.
     pub async fn apply(&self, at: At<'_>, changes: &[Change]) -> Result<()> {
         let At { txn, space, fragment, .. } = at;
         let mut encoder = RowEncoder::default();
@@ -173,7 +176,7 @@ impl TableCodec {
                 }
             }
         }
-        // Hidden keys are handed out once and for all, so nobody else can have one.
+        // Hidden row IDs are never reused, so they need no uniqueness check.
         if !self.table.has_hidden_key() {
             let claims: Vec<_> = incoming.iter().filter(|i| i.new_key).map(|i| (i.key.as_slice(), i.row)).collect();
             self.claim(at, None, &claims).await?;
@@ -220,12 +223,13 @@ impl TableCodec {
                 entries.iter().filter(|(e, _)| e.exclusive).map(|(e, row)| (e.key.as_slice(), *row)).collect();
             self.claim(at, Some(index), &claims).await?;
         }
-        // Entries with the row's key in theirs are as new as the row, or were removed above.
+        // An entry that contains the row key cannot exist yet: either the row is new or the old entry was removed
+        // earlier.
         let mut writer = at.txn.writer(at.space)?;
         entries.iter().try_for_each(|(entry, _)| writer.put_new(&entry.key, &entry.payload))
     }
 
-    /// Locks new keys of rows or unique entries and makes sure that nobody has them.
+    /// Locks new primary keys or unique index keys and checks that they do not exist yet.
     async fn claim(&self, at: At<'_>, index: Option<&IndexCodec>, claims: &[(&[u8], &Row)]) -> Result<()> {
         let order = index.map_or(0, |index| index.id);
         let mut sorted: Vec<usize> = (0..claims.len()).collect();
@@ -251,16 +255,17 @@ impl TableCodec {
         }
     }
 
-    /// Writes the entries of an index for all rows of a fragment. The caller has locked the table against writers.
+    /// Writes the index entries for all rows of a fragment. The caller must have locked the table against writers.
     ///
     /// # Errors
-    /// `UniqueViolation`; `OutOfMemory` when the entries exceed what a transaction may write.
+    /// Returns `UniqueViolation` for a duplicate key, and `OutOfMemory` if the entries exceed the transaction size
+    /// limit.
     pub fn build_index(&self, at: At<'_>, index: u16) -> Result<()> {
         let At { txn, space, fragment, .. } = at;
         let index = self.index(index)?;
         let (lower, upper) = self.range(fragment, 0, &Bound::Unbounded, &Bound::Unbounded)?;
         let bounds = (lower.as_ref().map(|b| b.as_ref()), upper.as_ref().map(|b| b.as_ref()));
-        // The newest rows, not the snapshot's: the index must serve whoever comes next.
+        // Read the latest rows instead of the snapshot, because the index must be complete for later transactions.
         for stored in txn.newest_view(space).scan(bounds.0, bounds.1, false) {
             let (key, stored) = stored?;
             let row = self.decode(stored.payload())?;
@@ -285,16 +290,18 @@ impl TableCodec {
     }
 }
 
-/// Which of the claimed keys, if any, a row has already. `sorted` is their ascending order.
+/// Returns the position in `claims` of a key that already exists, if any. `sorted` lists the positions in ascending key
+/// order.
 fn taken(at: At<'_>, claims: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Option<usize>> {
     let mut left = sorted;
-    // What a serializable transaction reads must be recorded, key by key.
+    // A serializable transaction uses point reads, so that each key is recorded in its read set.
     if let [first, .., last] = sorted
         && sorted.len() >= MANY
         && at.txn.options().isolation != Isolation::Serializable
     {
-        // New keys often lie beyond those that are there (loads in key order): then few entries lie between the first and the last, and
-        // reading those is cheaper than as many point reads. Where there are many, it is given up early.
+        // New keys are often greater than all existing keys, as in a load in key order. Few entries then fall between
+        // the first and last new key, and scanning them is cheaper than one point read per key. If the scan finds many
+        // entries, fall back to point reads.
         let mut budget = sorted.len() / 2;
         let view = at.txn.newest_view(at.space);
         let mut done = true;
@@ -326,7 +333,7 @@ fn taken(at: At<'_>, claims: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Optio
     Ok(None)
 }
 
-/// Whether an index has another entry for a row than for the one before it.
+/// Returns true if `old` and `new` differ in an indexed column.
 fn differs(index: &IndexCodec, old: &[Value], new: &[Value]) -> bool {
     index.columns.iter().any(|(at, _)| old.get(*at) != new.get(*at))
 }

@@ -1,4 +1,4 @@
-//! What survives a restart, a kill, a damaged file; limits and refusals.
+//! Tests for durability across restarts, crashes and file corruption, and for resource limits.
 
 use super::{TestResult, all, number, open, options};
 use atoll_model::ErrorKind;
@@ -113,7 +113,8 @@ fn files_in(dir: &std::path::Path) -> std::io::Result<Vec<std::path::PathBuf>> {
     Ok(files)
 }
 
-/// Damages every file of a store in turn: opening and reading must give an error that names the directory, or the right data.
+/// Corrupts each file of a store in turn. Opening and reading must return either the correct data or an error that
+/// names the directory.
 #[tokio::test]
 async fn damaged_files_are_errors_that_name_them() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -127,14 +128,15 @@ async fn damaged_files_are_errors_that_name_them() -> TestResult {
     }
     tokio::time::sleep(Duration::from_millis(300)).await;
     drop((store, space));
-    // Opening cuts the journal's preallocated space, which makes the copies small.
+    // Reopening truncates the journal's preallocated space, which keeps the copies small.
     drop(open(dir.path())?);
     let files = files_in(dir.path())?;
     assert!(files.iter().any(|f| f.display().to_string().contains("tables")), "{files:?}");
     let mut refused = 0;
     for file in files {
         let good = std::fs::read(dir.path().join(&file))?;
-        // The journal's tail may be cut by a crash, and the tree rightly takes a damaged end for that: only tables and manifests.
+        // Corrupt only tables and manifests. The LSM tree correctly treats a corrupt journal tail as a write torn by a
+        // crash.
         if good.len() < 16 || file.extension().is_some_and(|e| e == "jnl") {
             continue;
         }
@@ -142,7 +144,7 @@ async fn damaged_files_are_errors_that_name_them() -> TestResult {
             let copy = tempfile::tempdir()?;
             for name in files_in(dir.path())? {
                 let to = copy.path().join(&name);
-                std::fs::create_dir_all(to.parent().expect("below the directory"))?;
+                std::fs::create_dir_all(to.parent().expect("path should have a parent"))?;
                 std::fs::copy(dir.path().join(&name), to)?;
             }
             let mut bad = good.clone();
@@ -167,7 +169,7 @@ async fn damaged_files_are_errors_that_name_them() -> TestResult {
     Ok(())
 }
 
-/// Damage in the middle of a journal is not taken for an end that a crash tore; a torn end is.
+/// Corruption in the middle of a journal is an error, but a tail torn by a crash is recovered.
 #[tokio::test]
 async fn damaged_journals_are_told_from_torn_ones() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -180,22 +182,24 @@ async fn damaged_journals_are_told_from_torn_ones() -> TestResult {
         txn.commit().await?;
     }
     drop((store, space));
-    // Opening cuts what was preallocated.
+    // Reopening truncates the preallocated space.
     drop(open(dir.path())?);
-    let name =
-        files_in(dir.path())?.into_iter().find(|f| f.extension().is_some_and(|e| e == "jnl")).ok_or("a journal")?;
+    let name = files_in(dir.path())?
+        .into_iter()
+        .find(|f| f.extension().is_some_and(|e| e == "jnl"))
+        .ok_or("no journal file found")?;
     let journal = dir.path().join(name);
     let good = std::fs::read(&journal)?;
     for place in (0..good.len() * 9 / 10).step_by(good.len() / 40 + 1) {
-        // All of a batch's header, so that lengths and tags are hit too.
+        // Corrupt enough bytes to cover a whole batch header, including its lengths and tags.
         let mut bad = good.clone();
         bad[place..place + 24].iter_mut().for_each(|byte| *byte ^= 0x5a);
         std::fs::write(&journal, &bad)?;
-        let error = open(dir.path()).err().ok_or(format!("damage at {place} went unnoticed"))?;
+        let error = open(dir.path()).err().ok_or(format!("corruption at offset {place} was not detected"))?;
         assert_eq!(error.kind(), ErrorKind::DataCorrupted);
         assert!(error.message().contains(&dir.path().display().to_string()), "{error}");
     }
-    // Torn: the last commits are gone, those before are there.
+    // A torn tail loses the last commits but preserves the earlier ones.
     for cut in [good.len() - 3, good.len() - 5_000] {
         std::fs::write(&journal, &good[..cut])?;
         let (store, space) = open(dir.path())?;
@@ -205,7 +209,7 @@ async fn damaged_journals_are_told_from_torn_ones() -> TestResult {
     Ok(())
 }
 
-/// A child process that works on a store until it is killed, saying on standard output what was acknowledged.
+/// A child process that writes to a store until it is killed, and prints each acknowledged commit to standard output.
 pub(super) struct Child {
     process: std::process::Child,
     acknowledged: std::thread::JoinHandle<Option<i64>>,
@@ -230,7 +234,7 @@ impl Child {
         Ok(Child { process, acknowledged })
     }
 
-    /// Kills it and tells what it had acknowledged last.
+    /// Kills the process and returns the last acknowledged commit.
     pub(super) fn kill(mut self) -> std::io::Result<Option<i64>> {
         self.process.kill()?;
         self.process.wait()?;
@@ -238,7 +242,7 @@ impl Child {
     }
 }
 
-/// Commits to two sites for ever.
+/// Commits to two sites until the process is killed.
 #[tokio::test]
 #[ignore = "started by killed_processes_lose_no_acknowledged_commit"]
 async fn crash_child() -> TestResult {
@@ -272,7 +276,7 @@ async fn killed_processes_lose_no_acknowledged_commit() -> TestResult {
         let found = number(&txn, &sites[0], b"n")?;
         assert!(found >= acknowledged, "acknowledged {acknowledged}, found {found}");
         for site in &sites {
-            assert_eq!(number(&txn, site, b"n")?, found, "one commit, two sites");
+            assert_eq!(number(&txn, site, b"n")?, found, "the commit should be atomic across both sites");
             assert_eq!(all(&txn, site, false).len() as i64, found + i64::from(found > 0));
         }
     }
@@ -282,9 +286,10 @@ async fn killed_processes_lose_no_acknowledged_commit() -> TestResult {
 
 const LOAD: i64 = 2_000;
 
-/// Loads two sites for ever, in transactions that are large enough to go into tables of their own, with a small write at a third.
+/// Loads two sites until the process is killed. Each transaction is large enough to be ingested as separate LSM tables,
+/// and includes a small write to a third site.
 #[tokio::test]
-#[ignore = "started by killed_loads_are_whole_or_gone"]
+#[ignore = "started by killed_loads_are_atomic"]
 async fn load_child() -> TestResult {
     let Some(dir) = std::env::var_os("ATOLL_CRASH_DIR") else { return Ok(()) };
     let store = Store::open(dir, options())?;
@@ -295,7 +300,7 @@ async fn load_child() -> TestResult {
         let txn = store.begin(TxnOptions::default());
         for site in &sites {
             for i in 0..LOAD {
-                // Interleaved with what is there, so that an undo has to tell them apart.
+                // Interleave the keys with existing ones, so that undoing a load has to distinguish them.
                 txn.put_new(site, &[i.to_be_bytes(), n.to_be_bytes()].concat(), &[7; 40])?;
             }
         }

@@ -1,4 +1,4 @@
-//! Epochs: who coordinated before changes nothing any more.
+//! Tests for epoch fencing: a former coordinator can no longer change the store.
 
 use super::{TestResult, WAIT, number, open};
 use atoll_model::{ErrorKind, Outcome, Result};
@@ -15,7 +15,7 @@ async fn put(store: &Store, space: &Arc<Space>, value: i64, epoch: u64) -> Resul
     txn.commit().await
 }
 
-/// Whether it is refused as it should be.
+/// Returns true if the operation failed with the expected fencing error.
 fn over<T>(outcome: Result<T>) -> bool {
     outcome.is_err_and(|error| {
         let (kind, outcome) = (error.kind(), error.outcome());
@@ -41,7 +41,7 @@ async fn older_epochs_change_nothing() -> TestResult {
             drop((space, store));
             (store, space) = open(dir.path())?;
         }
-        // What the process does by itself goes on.
+        // Local transactions (epoch 0) are never fenced.
         put(&store, &space, 2, 0).await?;
         for epoch in [1, 3, 4] {
             assert!(over(put(&store, &space, 9, epoch).await));
@@ -56,7 +56,7 @@ async fn older_epochs_change_nothing() -> TestResult {
     }
     assert!(store.finish("t", true, 5).await?);
     put(&store, &space, 3, 5).await?;
-    // A commit in the name of a newer one admits it.
+    // A commit with a newer epoch advances the store to that epoch.
     put(&store, &space, 4, 6).await?;
     assert!(over(put(&store, &space, 9, 5).await));
     Ok(())
@@ -92,14 +92,18 @@ async fn locks_of_older_epochs_are_given_back() -> TestResult {
     assert!(over(old.lock(0, b"free", LockMode::Shared, WAIT).await) && over(old.lock_run(0, &[b"free"], WAIT).await));
     assert!(over(old.commit().await));
     drop((old, waiting));
-    assert!(!begin(&store, 2).lock(0, b"k", LockMode::Shared, LockWait::Never).await?, "the new holder's");
+    assert!(
+        !begin(&store, 2).lock(0, b"k", LockMode::Shared, LockWait::Never).await?,
+        "the new holder should still have the lock"
+    );
     next.rollback();
     store.finish("t", false, 2).await?;
     assert_eq!(store.locked_keys(), 0);
     Ok(())
 }
 
-/// What an old coordinator's clients were told is there when the new epoch has begun, and nothing comes after.
+/// Every commit acknowledged under the old epoch is visible when the new epoch begins, and no later commit of the old
+/// epoch succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn epochs_change_under_load() -> TestResult {
     const CLIENTS: usize = 8;
@@ -130,7 +134,7 @@ async fn epochs_change_under_load() -> TestResult {
                             return (done, error);
                         }
                     }
-                    unreachable!("it goes on until it fails")
+                    unreachable!("the loop ends only with an error")
                 })
             })
             .collect();
@@ -146,7 +150,7 @@ async fn epochs_change_under_load() -> TestResult {
             done += own;
         }
         assert_eq!((number(&begin(&store, epoch), &space, b"k")?, before + done), (then, then));
-        // At most one had the lock and was between its two phases: the new coordinator commits it.
+        // At most one transaction held the lock and was prepared but not committed. The new coordinator commits it.
         let in_doubt = store.prepared();
         assert!(in_doubt.len() <= 1);
         for (name, _) in &in_doubt {

@@ -1,4 +1,4 @@
-//! Isolation levels: what each forbids, and what it lets pass.
+//! Tests for the anomalies that each isolation level prevents or allows.
 
 use super::{TestResult, WAIT, all, at, number, open, options, parse, put};
 use atoll_model::ErrorKind;
@@ -90,7 +90,7 @@ async fn lost_update_per_level() -> TestResult {
         let error = b.changed(&space, b"k").expect_err("first updater wins");
         assert_eq!(error.kind(), ErrorKind::SerializationFailure);
     }
-    // In ReadCommitted the second learns of the change and reads the newest version.
+    // Under `ReadCommitted`, the second transaction detects the change and reads the latest version.
     let (a, b) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
     a.lock(0, b"k", LockMode::Exclusive, WAIT).await?;
     a.put(&space, b"k", &20i64.to_le_bytes())?;
@@ -101,7 +101,7 @@ async fn lost_update_per_level() -> TestResult {
     assert_eq!(number(&b, &space, b"k")?, 11);
     b.begin_statement();
     assert_eq!(number(&b, &space, b"k")?, 20);
-    // A deletion is a change as well.
+    // A deletion also counts as a change.
     let (a, b) = (store.begin(TxnOptions::default()), store.begin(at(Isolation::RepeatableRead)));
     a.delete(&space, b"k")?;
     a.commit().await?;
@@ -109,7 +109,8 @@ async fn lost_update_per_level() -> TestResult {
     Ok(())
 }
 
-/// Two doctors on call; each goes off if the other is on. Only Serializable forbids that both do.
+/// Two doctors are on call, and each goes off call if the other is still on. Only `Serializable` prevents both from
+/// leaving.
 #[tokio::test]
 async fn write_skew_per_level() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -138,7 +139,7 @@ async fn write_skew_per_level() -> TestResult {
     Ok(())
 }
 
-/// A phantom: both count an empty range and insert into it.
+/// Two transactions each count an empty range and then insert into it.
 #[tokio::test]
 async fn phantoms_do_not_pass_serializable() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -151,7 +152,7 @@ async fn phantoms_do_not_pass_serializable() -> TestResult {
     b.put(&space, b"m2", b"x")?;
     a.commit().await?;
     assert_eq!(b.commit().await.map_err(|e| e.kind()), Err(ErrorKind::SerializationFailure));
-    // Disjoint ranges do not disturb each other.
+    // Transactions on disjoint ranges do not conflict.
     let (a, b) = (store.begin(at(Isolation::Serializable)), store.begin(at(Isolation::Serializable)));
     assert_eq!(a.scan(&space, Bound::Included(b"p"), Bound::Excluded(b"q"), false).count(), 0);
     assert_eq!(b.scan(&space, Bound::Included(b"r"), Bound::Excluded(b"s"), false).count(), 0);
@@ -162,8 +163,8 @@ async fn phantoms_do_not_pass_serializable() -> TestResult {
     Ok(())
 }
 
-/// Serializable transactions that each read two registers and write one: the result must be that of some serial order, which for
-/// `x := y + 1` and `y := x + 1` means that the two registers never become equal.
+/// Runs serializable transactions that each read one register and write the other. In any serial order of `x := y + 1`
+/// and `y := x + 1`, the registers never become equal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn serializable_histories_are_serial() -> TestResult {
     let dir = tempfile::tempdir()?;

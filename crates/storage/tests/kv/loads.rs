@@ -1,4 +1,4 @@
-//! Loads of many times the memory that a transaction may take.
+//! Tests for bulk loads that are much larger than the transaction memory limit.
 
 use super::{TestResult, WAIT, all, options, put};
 use atoll_model::{ErrorKind, Result};
@@ -17,12 +17,12 @@ fn open(dir: &Path) -> Result<(Store, Arc<Space>)> {
     store.space("main").map(|space| (store, space))
 }
 
-/// Distinct keys in no order.
+/// Maps `n` to a distinct key in pseudo-random order.
 fn key(n: u32) -> Vec<u8> {
     [&b"k"[..], &n.wrapping_mul(2_654_435_761).to_be_bytes()].concat()
 }
 
-/// Locks and puts keys as the layer of rows does.
+/// Locks and writes keys in the same way as the row layer.
 async fn load(txn: &Txn, space: &Arc<Space>, numbers: Range<u32>) -> Result<Map> {
     let mut loaded = Map::new();
     for some in numbers.collect::<Vec<_>>().chunks(500) {

@@ -1,4 +1,4 @@
-//! Row locks: waiting, deadlocks, time-outs, runs.
+//! Tests for row locks: waiting, deadlocks, timeouts and bulk locks.
 
 use super::{TestResult, WAIT, open};
 use atoll_model::ErrorKind;
@@ -22,7 +22,8 @@ async fn deadlock_is_found_at_once() -> TestResult {
         .collect();
     tokio::time::sleep(Duration::from_millis(50)).await;
     let began = Instant::now();
-    let error = txns[2].lock(0, &[0], LockMode::Exclusive, WAIT).await.expect_err("closes the cycle");
+    let error =
+        txns[2].lock(0, &[0], LockMode::Exclusive, WAIT).await.expect_err("this request should close the wait cycle");
     assert_eq!(error.kind(), ErrorKind::Deadlock);
     assert!(began.elapsed() < Duration::from_secs(5));
     txns[2].rollback();
@@ -64,10 +65,13 @@ async fn lock_waits_end() -> TestResult {
     let error = b.lock(7, b"k", LockMode::Shared, short).await.expect_err("held");
     assert_eq!(error.kind(), ErrorKind::LockTimeout);
     assert!(!b.lock(7, b"k", LockMode::Shared, LockWait::Never).await?);
-    assert!(b.lock(8, b"k", LockMode::Exclusive, LockWait::Never).await?, "another numbering, another lock");
-    // A wait that is cancelled leaves nothing behind.
+    assert!(
+        b.lock(8, b"k", LockMode::Exclusive, LockWait::Never).await?,
+        "the same key in another namespace is a different lock"
+    );
+    // A cancelled wait leaves no state in the lock table.
     tokio::select! {
-        _ = b.lock(7, b"k", LockMode::Exclusive, WAIT) => panic!("cannot be had"),
+        _ = b.lock(7, b"k", LockMode::Exclusive, WAIT) => panic!("the lock should not be granted"),
         () = tokio::time::sleep(Duration::from_millis(20)) => {}
     }
     drop(a);
@@ -94,17 +98,18 @@ async fn runs_lock_as_single_locks_do() -> TestResult {
         async move { lock_run(&a, 0, 10, WAIT).await }
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
-    // The run waits for key 7 alone; the rest of it is held already.
+    // The bulk request waits only for key 7. It already holds its other keys.
     assert!(!load.is_finished());
     assert!(!b.lock(0, &[3], LockMode::Shared, LockWait::Never).await?);
     assert!(b.lock(0, &[10], LockMode::Shared, LockWait::Never).await?);
     assert!(b.lock(1, &[3], LockMode::Shared, LockWait::Never).await?);
-    // Waiting for one of its keys now closes a cycle.
-    let error = b.lock(0, &[4], LockMode::Exclusive, WAIT).await.expect_err("a waits for 7");
+    // Waiting for one of those keys now closes a cycle.
+    let error =
+        b.lock(0, &[4], LockMode::Exclusive, WAIT).await.expect_err("should deadlock because a waits for key 7");
     assert_eq!(error.kind(), ErrorKind::Deadlock);
     b.rollback();
     assert!(load.await??);
-    assert!(a.lock(0, &[5], LockMode::Exclusive, LockWait::Never).await?, "its own");
+    assert!(a.lock(0, &[5], LockMode::Exclusive, LockWait::Never).await?, "a should already hold this lock");
     assert!(!lock_run(&a, 5, 6, LockWait::Never).await? || a.lock(0, &[5], LockMode::Shared, WAIT).await?);
     let c = Arc::new(store.begin(TxnOptions::default()));
     let short = LockWait::Timeout(Duration::from_millis(30));
@@ -122,7 +127,7 @@ async fn runs_lock_as_single_locks_do() -> TestResult {
     Ok(())
 }
 
-/// Whether others hold fewer single locks than the run has keys, or more.
+/// Covers another transaction that holds fewer, and more, single locks than the bulk request has keys.
 #[tokio::test]
 async fn runs_find_what_others_hold() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -130,12 +135,15 @@ async fn runs_find_what_others_hold() -> TestResult {
     for held in [1, 200] {
         let (a, b) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
         for key in 100..100 + held {
-            // The same keys in another numbering are in nobody's way.
+            // The same keys in another namespace cause no conflict.
             assert!(b.lock(0, &[(key % 256) as u8], LockMode::Exclusive, LockWait::Never).await?);
             assert!(b.lock(1, &[(key % 256) as u8], LockMode::Exclusive, LockWait::Never).await?);
         }
         assert!(!lock_run(&a, 90, 110, LockWait::Never).await?, "{held}");
-        assert!(!b.lock(0, &[90], LockMode::Shared, LockWait::Never).await?, "a has the others");
+        assert!(
+            !b.lock(0, &[90], LockMode::Shared, LockWait::Never).await?,
+            "a should hold the keys that did not conflict"
+        );
         assert!(lock_run(&a, 60, 99, LockWait::Never).await?, "{held}");
         drop(b);
         assert!(lock_run(&a, 90, 110, LockWait::Never).await?, "{held}");

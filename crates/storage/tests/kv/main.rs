@@ -1,4 +1,4 @@
-//! The key-value layer against its promises.
+//! Tests for the guarantees of the key-value layer.
 
 mod durability;
 mod epochs;
@@ -19,7 +19,8 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 const WAIT: LockWait = LockWait::Timeout(Duration::from_secs(20));
 
 fn options() -> StoreOptions {
-    // A small memtable, so that flushes and compactions happen while tests run; a volume of any size will do.
+    // Use a small memtable so that flushes and compactions occur during tests. Disable the disk reserve so that the
+    // tests run on any volume.
     StoreOptions { memtable_bytes: 256 << 10, bulk_keys: 1000, disk_reserve: 0, ..StoreOptions::default() }
 }
 

@@ -1,4 +1,4 @@
-//! One client against a sorted map.
+//! A model test that compares a single client's operations with a sorted map.
 
 use super::{all, options};
 use atoll_storage::{Store, StoreOptions, TxnOptions};
@@ -12,7 +12,7 @@ type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 enum Step {
     Put(u8, u8),
     Delete(u8),
-    /// New keys, enough of them for tables of their own.
+    /// Writes enough new keys to be ingested as separate LSM tables.
     Load,
     Savepoint,
     RollbackTo(u8),
@@ -39,12 +39,12 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// One client against a sorted map: writes, savepoints, scans in both directions, commits, restarts.
+    /// Compares writes, savepoints, scans in both directions, commits and restarts with a sorted map.
     #[test]
     fn behaves_as_a_map(steps in prop::collection::vec(step(), 1..120), memory in prop::sample::select(vec![1 << 20, 1 << 30])) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         let dir = tempfile::tempdir().expect("directory");
-        // With little memory, loads are spilled.
+        // With the low memory limit, loads spill to disk.
         let open = |dir| {
             let store = Store::open(dir, StoreOptions { transaction_bytes: memory, ..options() })?;
             store.space("main").map(|space| (store, space))
@@ -65,7 +65,7 @@ proptest! {
                     txn.delete(&space, &[k]).expect("delete");
                     model.remove(&vec![k]);
                 }
-                // What comes first behind each savepoint stays in memory.
+                // The first writes after each savepoint stay in memory, so more loads would exceed the limit.
                 Step::Load if marks.len() > 2 && memory == 1 << 20 => {}
                 Step::Load => {
                     loads += 1;
@@ -78,7 +78,7 @@ proptest! {
                 Step::Savepoint => marks.push((txn.savepoint(), model.clone())),
                 Step::RollbackTo(n) if !marks.is_empty() => {
                     marks.truncate(usize::from(n) % marks.len() + 1);
-                    let (mark, then) = marks.last().expect("not empty");
+                    let (mark, then) = marks.last().expect("there should be a savepoint");
                     txn.rollback_to(*mark);
                     model = then.clone();
                 }

@@ -1,4 +1,5 @@
-//! Prepared transactions: what they have done waits for its end, whatever happens in between.
+//! Tests that a prepared transaction keeps its writes and locks until it is committed or rolled back, even across
+//! restarts.
 
 use super::durability::Child;
 use super::{TestResult, all, at, number, open, options, put};
@@ -14,7 +15,7 @@ fn names(store: &Store) -> Vec<String> {
     store.prepared().into_iter().map(|(name, _)| name.to_string()).collect()
 }
 
-/// Whether a lock can be had at once.
+/// Returns true if the lock can be acquired without waiting.
 async fn free(store: &Store, locks: u64, key: &[u8], mode: LockMode) -> atoll_model::Result<bool> {
     store.begin(TxnOptions::default()).lock(locks, key, mode, LockWait::Never).await
 }
@@ -42,7 +43,7 @@ async fn writes_locks_and_sizes_wait_for_the_end() -> TestResult {
         Some(ErrorKind::NoActiveTransaction)
     );
     assert_eq!(failure(txn.put(&space, b"late", b"")), Some(ErrorKind::NoActiveTransaction));
-    // It has ended, and so this undoes nothing.
+    // The handle ended with the prepare, so this rollback has no effect.
     txn.rollback();
     drop(txn);
     for reopened in [false, true, true] {
@@ -69,7 +70,7 @@ async fn writes_locks_and_sizes_wait_for_the_end() -> TestResult {
     let (granted, found) =
         tokio::join!(waiting.lock(0, b"old", LockMode::Exclusive, super::WAIT), store.finish("t", true, 0));
     assert!(granted? && found?);
-    assert!(waiting.latest(&space, b"old")?.is_none(), "who gets a lock sees what its last holder committed");
+    assert!(waiting.latest(&space, b"old")?.is_none(), "the next lock holder should see the previous holder's commit");
     assert_eq!(number(&store.begin(TxnOptions::default()), &space, b"new")?, 2);
     let other = store.space("other")?;
     assert_eq!(all(&store.begin(TxnOptions::default()), &other, false), [(b"empty".to_vec(), vec![])]);
@@ -95,7 +96,7 @@ async fn what_is_undone_leaves_nothing() -> TestResult {
     let second = store.begin(TxnOptions::default());
     second.lock(0, b"other", LockMode::Exclusive, LockWait::Never).await?;
     assert_eq!(failure(second.prepare("written").await), Some(ErrorKind::DuplicateObject));
-    assert!(free(&store, 0, b"other", LockMode::Exclusive).await?, "it is rolled back");
+    assert!(free(&store, 0, b"other", LockMode::Exclusive).await?, "the transaction should have been rolled back");
     for bad in ["", "a\0b", &"x".repeat(201)] {
         assert_eq!(
             failure(store.begin(TxnOptions::default()).prepare(bad).await),
@@ -114,7 +115,7 @@ async fn what_is_undone_leaves_nothing() -> TestResult {
     Ok(())
 }
 
-/// Requests for one name that wait together are carried out in their order.
+/// Requests for the same transaction name in one group commit are executed in submission order.
 #[tokio::test]
 async fn one_name_in_one_group() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -141,7 +142,8 @@ async fn one_name_in_one_group() -> TestResult {
 
 const ROWS: u32 = 60_000;
 
-/// Prepares new keys at two sites, enough for tables of their own, under locks in runs, with a few large changes.
+/// Prepares a transaction with a few large values and with enough new, bulk-locked keys at two sites to be ingested as
+/// separate LSM tables.
 async fn prepare_large(store: &Store) -> TestResult {
     let txn = store.begin(TxnOptions::default());
     for (site, locks) in [("north", 1), ("south", 2)] {
@@ -157,7 +159,7 @@ async fn prepare_large(store: &Store) -> TestResult {
     Ok(txn.prepare("large").await?)
 }
 
-/// Writes some values that take more than a piece of a record together.
+/// Writes values whose total size exceeds one chunk of a prepare record.
 fn put_values(txn: &Txn, space: &Arc<Space>) -> atoll_model::Result<()> {
     (0..8u8).try_for_each(|n| txn.put(space, &[n], &vec![n; 700_000]))
 }
@@ -184,10 +186,10 @@ async fn large_transactions() -> TestResult {
     Ok(())
 }
 
-/// The place and the bytes of a piece of a record.
+/// The key and content of one chunk of a prepare record.
 type Piece = (Vec<u8>, Vec<u8>);
 
-/// The pieces of the records in a store that is closed.
+/// Reads the chunks of all prepare records in a closed store.
 fn records(dir: &std::path::Path) -> Result<(fjall::Database, fjall::Keyspace, Vec<Piece>), fjall::Error> {
     let db = fjall::Database::builder(dir.join("lsm")).open()?;
     let records = db.keyspace("prepared", fjall::KeyspaceCreateOptions::default)?;
@@ -217,7 +219,7 @@ async fn damaged_records_are_errors_that_name_them() -> TestResult {
             records.insert(key.clone(), bad)?;
         }
         drop((records, db));
-        let error = open(dir.path()).err().ok_or("damage went unnoticed")?;
+        let error = open(dir.path()).err().ok_or("corruption was not detected")?;
         assert!(
             error.message().contains("\"large\"") && error.message().contains(&dir.path().display().to_string()),
             "{error}"
@@ -233,7 +235,7 @@ async fn damaged_records_are_errors_that_name_them() -> TestResult {
     assert_eq!(refused(&|piece| piece[4] += 1)?, ErrorKind::NotSupported);
     assert_eq!(names(&open(dir.path())?.0), ["large"]);
 
-    // Without its last piece it was never prepared: that is what a crash on the way leaves.
+    // A crash during the prepare leaves a record without its last chunk. Such a transaction was never prepared.
     let (db, records, _) = records(dir.path())?;
     records.remove(pieces[pieces.len() - 1].0.clone())?;
     drop((records, db));
@@ -244,9 +246,10 @@ async fn damaged_records_are_errors_that_name_them() -> TestResult {
     Ok(())
 }
 
-/// Prepares one transaction that stays so, and then, for ever, others that it commits at two sites.
+/// Prepares one transaction and leaves it prepared. Then prepares and commits others at two sites until the process is
+/// killed.
 #[tokio::test]
-#[ignore = "started by killed_processes_keep_what_they_prepared"]
+#[ignore = "started by prepared_transactions_survive_kill"]
 async fn prepare_child() -> TestResult {
     let Some(dir) = std::env::var_os("ATOLL_CRASH_DIR") else { return Ok(()) };
     let store = Store::open(dir, options())?;
@@ -295,7 +298,7 @@ async fn killed_processes_keep_what_they_prepared() -> TestResult {
         assert!(found >= acknowledged, "acknowledged {acknowledged}, found {found}");
         let txn = store.begin(TxnOptions::default());
         for site in &sites {
-            assert_eq!(number(&txn, site, b"n")?, found, "one transaction, two sites");
+            assert_eq!(number(&txn, site, b"n")?, found, "the transaction should be atomic across both sites");
             assert_eq!(all(&txn, site, false).len() as i64, found + i64::from(found > 0));
         }
     }
@@ -324,7 +327,7 @@ async fn there_is_room_to_finish() -> TestResult {
     assert_eq!(all(&store.begin(TxnOptions::default()), &space, false), [(b"keep".to_vec(), vec![])]);
     drop((space, store));
 
-    // Nor do they take all memory.
+    // The memory used by prepared transactions is limited.
     let store = Store::open(dir.path(), StoreOptions { prepared_bytes: 100_000, ..options() })?;
     let space = store.space("main")?;
     let mut outcome = Ok(());
@@ -340,7 +343,7 @@ async fn there_is_room_to_finish() -> TestResult {
     Ok(())
 }
 
-/// A serializable transaction that has read everything between two keys, and one key.
+/// Starts a serializable transaction that reads one key range and one key.
 fn reader(store: &Store, space: &Arc<Space>) -> atoll_model::Result<Txn> {
     let txn = store.begin(at(SERIALIZABLE));
     txn.scan(space, Bound::Included(b"b"), Bound::Excluded(b"d"), false).try_for_each(|row| row.map(drop))?;
@@ -352,7 +355,7 @@ fn reader(store: &Store, space: &Arc<Space>) -> atoll_model::Result<Txn> {
 async fn what_a_prepared_transaction_has_read_stays() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (mut store, mut space) = open(dir.path())?;
-    // Changed before it is prepared: too late.
+    // The prepare fails if the read set changed before it.
     for key in [b"c", b"k"] {
         let txn = reader(&store, &space)?;
         txn.put(&space, b"own", b"")?;
@@ -383,7 +386,7 @@ async fn what_a_prepared_transaction_has_read_stays() -> TestResult {
     Ok(())
 }
 
-/// Two that read what the other writes: one of them is prepared, whichever way they end.
+/// Of two transactions that each read what the other writes, only one can be prepared.
 #[tokio::test]
 async fn write_skew_over_preparations() -> TestResult {
     let dir = tempfile::tempdir()?;
@@ -394,18 +397,19 @@ async fn write_skew_over_preparations() -> TestResult {
         txn.put(&space, write, b"")?;
         Ok(txn)
     };
-    // One alone depends on the other; in either order of preparing, nothing says in which they will commit.
+    // Even a one-way dependency is rejected, in either prepare order, because the commit order is not known yet.
     for (first, second) in [((b"x", b"y"), (b"y", b"x")), ((b"p", b"q"), (b"z", b"p")), ((b"z", b"p"), (b"p", b"q"))] {
         let (a, b) = (skewed(first.0, first.1)?, skewed(second.0, second.1)?);
         a.prepare("a").await?;
         assert_eq!(failure(b.prepare("b").await), Some(ErrorKind::SerializationFailure));
         store.finish("a", true, 0).await?;
     }
-    // A transaction that commits at once comes before a prepared one whose writes it has not seen.
+    // A one-phase commit serializes before a prepared transaction whose writes it did not see.
     let (a, b) = (skewed(b"m", b"n")?, skewed(b"n", b"o")?);
     a.prepare("a").await?;
     b.commit().await?;
-    // One that began before the prepared one ended has not seen it either, and comes later.
+    // A transaction that started before the prepared one committed did not see its writes either. It commits later, so
+    // it must fail.
     let late = skewed(b"n", b"w")?;
     store.finish("a", true, 0).await?;
     assert_eq!(failure(late.commit().await), Some(ErrorKind::SerializationFailure));

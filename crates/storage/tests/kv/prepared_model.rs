@@ -1,4 +1,4 @@
-//! Several clients that lock, write, prepare and finish, and restarts, against a model.
+//! A model test of several clients that lock, write, prepare and finish transactions, with restarts in between.
 
 use super::{all, open};
 use atoll_storage::{LockMode, LockWait, Txn, TxnOptions};
@@ -14,7 +14,7 @@ type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 enum Step {
     Lock(usize, u8, LockMode),
     LockRun(usize, u8, u8),
-    /// Writes if the key's lock can be had; none: a delete.
+    /// Writes the key if its lock is available. `None` deletes it.
     Write(usize, u8, Option<u8>),
     Commit(usize),
     Rollback(usize),
@@ -38,7 +38,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a transaction has done.
+/// The writes and locks of one transaction.
 #[derive(Clone, Default, Debug)]
 struct Work {
     writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
@@ -68,7 +68,7 @@ struct Model {
 }
 
 impl Model {
-    /// Whether a client gets a lock at once.
+    /// Acquires a lock for `client`. Returns false if it would have to wait.
     fn lock(&mut self, client: usize, key: u8, mode: LockMode) -> bool {
         let others = self.open.iter().enumerate().filter(|(other, _)| *other != client).map(|(_, work)| work);
         let free = others.chain(self.prepared.values()).all(|work| work.allows(key, mode));
@@ -83,7 +83,7 @@ impl Model {
         self.open.iter().chain(self.prepared.values()).any(|work| work.locks.contains_key(&key))
     }
 
-    /// Those that nobody has are locked first, the others one by one up to the first that cannot be had.
+    /// Acquires the unlocked keys first, then the others in order, stopping at the first conflict.
     fn lock_run(&mut self, client: usize, keys: std::ops::RangeInclusive<u8>) -> bool {
         let (locked, free): (Vec<u8>, Vec<u8>) = keys.partition(|key| self.is_locked(*key));
         free.into_iter().chain(locked).all(|key| self.lock(client, key, LockMode::Exclusive))

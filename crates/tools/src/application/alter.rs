@@ -1,8 +1,9 @@
-//! The ALTER TABLE that leads from one CREATE TABLE to another, as advice to whoever has changed a file.
+//! Derives the ALTER TABLE statements that turn one CREATE TABLE into another, as a suggestion to a user who has edited
+//! a file.
 //!
-//! Invariant: the advice is complete or there is none; it is never run.
+//! Invariant: the suggestion is either complete or absent. It is never executed.
 
-/// A word, a quoted text, a comma, or all that stands in parentheses; with what parts it from the one before.
+/// A token: a word, a quoted string, a comma, or a parenthesized group. Also records whether whitespace precedes it.
 #[derive(Clone, Copy)]
 struct Word<'a> {
     text: &'a str,
@@ -25,7 +26,8 @@ impl PartialEq for Word<'_> {
     }
 }
 
-/// The statements, one in a line; `None`: ALTER TABLE cannot make all of the change, or these are no tables.
+/// Returns the ALTER TABLE statements, one per line. Returns `None` if they cannot express the whole change, or if the
+/// inputs do not define tables.
 pub(super) fn between(old: &str, new: &str) -> Option<String> {
     let (old, new) = (words(old), words(new));
     let (old, new) = (Table::of(&old)?, Table::of(&new)?);
@@ -48,7 +50,7 @@ pub(super) fn between(old: &str, new: &str) -> Option<String> {
     }
     for item in gone {
         match &item[..] {
-            // First, as a new one may have its name.
+            // Drop the constraint first, because a new one may reuse its name.
             [first, name, ..] if first.is(&["CONSTRAINT"]) => {
                 changes.insert(0, format!("DROP CONSTRAINT {}", name.text))
             }
@@ -62,9 +64,9 @@ pub(super) fn between(old: &str, new: &str) -> Option<String> {
 
 struct Table<'a> {
     name: &'a str,
-    /// Columns and constraints, none without a word.
+    /// The column and constraint definitions, each with at least one token.
     items: Vec<Vec<Word<'a>>>,
-    /// What stands behind them.
+    /// The clauses after the column list.
     clauses: &'a [Word<'a>],
 }
 
@@ -89,7 +91,8 @@ fn is_constraint(item: &[Word<'_>]) -> bool {
     item[0].is(&["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN", "LIKE"])
 }
 
-/// What makes one definition of a column the other; `None`: more differs than NOT NULL and the default.
+/// Returns the changes that turn one column definition into another, or `None` if they differ in more than NOT NULL and
+/// DEFAULT.
 fn of_column<'a>(old: &[Word<'a>], new: &[Word<'a>]) -> Option<Vec<String>> {
     let column = format!("ALTER COLUMN {}", new[0].text);
     let (old, new) = (Column::of(old), Column::of(new));
@@ -108,7 +111,7 @@ fn of_column<'a>(old: &[Word<'a>], new: &[Word<'a>]) -> Option<Vec<String>> {
 
 struct Column<'a> {
     not_null: bool,
-    /// From the word DEFAULT on.
+    /// The DEFAULT clause, including the keyword.
     default: Vec<Word<'a>>,
     rest: Vec<Word<'a>>,
 }
@@ -134,7 +137,7 @@ fn text(words: &[Word<'_>]) -> String {
     parts.collect::<String>().trim_start().to_owned()
 }
 
-/// Without comments.
+/// Splits SQL into tokens, skipping comments.
 fn words(sql: &str) -> Vec<Word<'_>> {
     let (mut found, mut at, mut is_apart) = (vec![], 0, false);
     let (mut depth, mut opened) = (0usize, 0);

@@ -1,8 +1,8 @@
-//! `checks.http`: requests, and what has to be answered. The requests are written as editors' HTTP clients take them; after each comes a line `HTTP 200`, and if
-//! the answer matters, JSON.
+//! Runs `checks.http`, a list of requests with their expected responses. Requests use the format of editors' HTTP
+//! clients. Each is followed by a line such as `HTTP 200` and, optionally, the expected JSON body.
 //!
-//! Invariant: an expected object may leave out fields, and an expected array rows; `{{name}}` as a whole value keeps what is answered when it comes
-//! first, and is that value from then on.
+//! Invariant: an expected object may omit fields, and an expected array may omit rows. A value that consists of
+//! `{{name}}` captures the response's value on first use, and stands for that value afterwards.
 
 use atoll_http::header::CONTENT_TYPE;
 use atoll_http::{Body, Connection, Request};
@@ -17,17 +17,18 @@ use super::folder::Folder;
 use super::{ApplicationError, Result};
 use atoll_cli::term;
 
-/// How long an answer may take, and how large it may be.
+/// The timeout and the maximum size of a response.
 const PATIENCE: Duration = Duration::from_secs(60);
 const MAX_ANSWER: usize = 64 << 20;
 
-/// How long a reading request is repeated until it gives what is expected: consumers may have yet to bring it.
+/// How long a GET request is retried until it returns the expected result, because consumers may still be processing
+/// events.
 const SETTLING: Duration = Duration::from_secs(5);
 
-/// A request, and what has to be answered.
+/// A request and its expected response.
 #[derive(Debug, Default, PartialEq)]
 struct Check {
-    /// `part: what it shows`
+    /// The title, in the form `part: description`.
     title: String,
     line: usize,
     method: String,
@@ -44,7 +45,8 @@ impl Check {
     }
 }
 
-/// Runs the checks in their order; with a `part`, shows its own alone, after those that make what they need. Whether all shown have passed.
+/// Runs the checks in order. With `part`, also runs the earlier checks that it may depend on, but shows them only if
+/// they fail. Returns true if no check failed.
 pub(super) async fn run(folder: &Folder, server: SocketAddr, part: Option<&str>) -> Result<bool> {
     let mut checks = read(&folder.read(Path::new("checks.http"))?)?;
     let is_meant = |check: &Check| part.is_none_or(|part| check.part() == part);
@@ -53,7 +55,7 @@ pub(super) async fn run(folder: &Folder, server: SocketAddr, part: Option<&str>)
         parts.dedup();
         ApplicationError::Check {
             line: 1,
-            why: format!("there are no such checks; the parts are {}", parts.join(", ")),
+            why: format!("no matching checks; the available parts are {}", parts.join(", ")),
         }
     })?;
     checks.truncate(last + 1);
@@ -86,22 +88,22 @@ fn read(text: &str) -> Result<Vec<Check>> {
             if line.trim().is_empty() || line.starts_with('#') || line.starts_with("//") {
                 continue;
             }
-            return wrong(number, "a check begins with `### part: what it shows`");
+            return wrong(number, "a check must begin with `### part: description`");
         };
         let mut check = Check { title: title.trim().to_owned(), line: number, ..Check::default() };
         while lines.next_if(|(line, _)| line.trim().is_empty() || line.starts_with("# ")).is_some() {}
         let Some((request, at)) = lines.next_if(|(line, _)| !line.starts_with("###")) else {
-            return wrong(number, "there is no request after this title");
+            return wrong(number, "expected a request after this title");
         };
         let mut words = request.split_whitespace();
         (check.method, check.url) = match (words.next(), words.next()) {
             (Some(method), Some(url)) => (method.to_ascii_uppercase(), url.to_owned()),
-            _ => return wrong(at, "a request is written as `GET http://localhost:8080/path`"),
+            _ => return wrong(at, "invalid request line, expected the form `GET http://localhost:8080/path`"),
         };
         while let Some((header, at)) = lines.next_if(|(line, _)| !line.trim().is_empty() && status(line).is_none()) {
             match header.split_once(':') {
                 Some((name, value)) => check.headers.push((name.trim().to_owned(), value.trim().to_owned())),
-                None => return wrong(at, "a header is written as `Name: value`"),
+                None => return wrong(at, "invalid header, expected the form `Name: value`"),
             }
         }
         while let Some((line, _)) = lines.next_if(|(line, _)| !line.starts_with("###") && status(line).is_none()) {
@@ -111,7 +113,7 @@ fn read(text: &str) -> Result<Vec<Check>> {
         check.body = check.body.trim().to_owned();
         check.status = match lines.next_if(|(line, _)| status(line).is_some()).and_then(|(line, _)| status(line)) {
             Some(status) => status,
-            None => return wrong(number, "what has to be answered is missing: a line such as `HTTP 200`"),
+            None => return wrong(number, "missing expected response, add a line such as `HTTP 200`"),
         };
         let (mut expected, mut at) = (String::new(), number);
         while let Some((line, here)) = lines.next_if(|(line, _)| !line.starts_with("###")) {
@@ -122,14 +124,14 @@ fn read(text: &str) -> Result<Vec<Check>> {
         if !expected.trim().is_empty() {
             let parsed = serde_json::from_str(&expected);
             check.answer =
-                Some(parsed.map_err(|e| ApplicationError::Check { line: at, why: format!("this is no JSON: {e}") })?);
+                Some(parsed.map_err(|e| ApplicationError::Check { line: at, why: format!("invalid JSON: {e}") })?);
         }
         checks.push(check);
     }
     Ok(checks)
 }
 
-/// `HTTP 200`, also with the version in between.
+/// Parses a status line such as `HTTP 200` or `HTTP/1.1 200`.
 fn status(line: &str) -> Option<u16> {
     let mut words = line.split_whitespace();
     words.next().filter(|word| word.starts_with("HTTP"))?;
@@ -138,7 +140,7 @@ fn status(line: &str) -> Option<u16> {
 
 type Known = BTreeMap<String, Value>;
 
-/// A text with the values of what is known.
+/// Replaces each `{{name}}` in a text with its captured value.
 fn filled(text: &str, known: &Known) -> std::result::Result<String, String> {
     let (mut out, mut rest) = (String::new(), text);
     while let Some((before, (name, after))) =
@@ -148,7 +150,7 @@ fn filled(text: &str, known: &Known) -> std::result::Result<String, String> {
         match known.get(name.trim()) {
             Some(Value::String(text)) => out.push_str(text),
             Some(other) => out.push_str(&other.to_string()),
-            None => return Err(format!("no answer has given {{{{{}}}}} yet", name.trim())),
+            None => return Err(format!("no response has captured {{{{{}}}}} yet", name.trim())),
         }
         rest = after;
     }
@@ -179,7 +181,7 @@ async fn ask(check: &Check, server: SocketAddr, known: &mut Known) -> std::resul
             None => (rest.to_owned(), "/"),
         },
         None if url.starts_with('/') => (server.to_string(), url.as_str()),
-        None => return Err("its URL has to begin with http:// or a slash".to_owned()),
+        None => return Err("URL must begin with http:// or a slash".to_owned()),
     };
     let mut request = Request::builder().method(check.method.as_str()).uri(path);
     for (name, value) in &check.headers {
@@ -192,19 +194,19 @@ async fn ask(check: &Check, server: SocketAddr, known: &mut Known) -> std::resul
     let body = Body::full(filled(&check.body, known)?);
     let exchange = async { Connection::open(&address).await?.request(request, body, MAX_ANSWER).await };
     let answered = tokio::time::timeout(PATIENCE, exchange).await;
-    let response = answered.map_err(|_| format!("no answer after {} s", PATIENCE.as_secs()))?;
+    let response = answered.map_err(|_| format!("no response after {} s", PATIENCE.as_secs()))?;
     let response = response.map_err(|e| format!("{address}: {e}"))?;
     let (status, text) = (response.status().as_u16(), String::from_utf8_lossy(response.body()));
     let shown = || text.chars().take(500).collect::<String>();
     if status != check.status {
-        return Err(format!("HTTP {status} instead of {}: {}", check.status, shown()));
+        return Err(format!("got HTTP {status}, expected {}: {}", check.status, shown()));
     }
     let Some(expected) = &check.answer else { return Ok(()) };
-    let answer = serde_json::from_str(&text).map_err(|_| format!("the answer is no JSON: {}", shown()))?;
-    if fits(expected, &answer, known) { Ok(()) } else { Err(format!("{} instead of {expected}", shown())) }
+    let answer = serde_json::from_str(&text).map_err(|_| format!("response is not valid JSON: {}", shown()))?;
+    if fits(expected, &answer, known) { Ok(()) } else { Err(format!("got {}, expected {expected}", shown())) }
 }
 
-/// Whether an answer is what was expected. What it gives for names that are not known yet is kept if all of it fits.
+/// Returns true if a response matches the expected value. Captures the values of names that are not set yet.
 fn fits(expected: &Value, answer: &Value, known: &mut Known) -> bool {
     match (expected, answer) {
         (Value::String(text), _) if name(text).is_some() => {
@@ -214,7 +216,7 @@ fn fits(expected: &Value, answer: &Value, known: &mut Known) -> bool {
         (Value::Object(expected), Value::Object(answer)) => {
             expected.iter().all(|(key, expected)| answer.get(key).is_some_and(|answer| fits(expected, answer, known)))
         }
-        // Each row that is expected has to come, in this order.
+        // The expected rows must all appear, in order.
         (Value::Array(expected), Value::Array(answer)) => {
             let mut rows = answer.iter();
             expected.len() <= answer.len()
@@ -234,7 +236,7 @@ fn fits(expected: &Value, answer: &Value, known: &mut Known) -> bool {
     }
 }
 
-/// The name in `{{name}}`.
+/// Returns the name in `{{name}}`.
 fn name(text: &str) -> Option<&str> {
     text.strip_prefix("{{")?.strip_suffix("}}").map(str::trim)
 }

@@ -1,7 +1,8 @@
-//! An application's SQL files, and what of them the database has already.
+//! Reads an application's SQL files and applies the statements that the database does not have yet.
 //!
-//! Invariant: a statement is applied once, in one transaction with the note of it in the table [`APPLIED`]; so whatever ends `atoll up` early, the next one goes on where
-//! it was. What a changed file says of an endpoint or a consumer takes the old one's place; of everything else, which may hold rows, a changed definition is refused.
+//! Invariant: each statement is applied once, in the same transaction as its record in the table [`APPLIED`], so an
+//! interrupted `atoll up` resumes where it stopped. A changed endpoint or consumer replaces the old one. A changed
+//! definition of any other object is rejected, because the object may contain rows.
 
 use std::fmt;
 use std::path::Path;
@@ -12,10 +13,10 @@ use crate::placement::{Placement, made_by};
 use crate::sql::{Piece, Splitter};
 use atoll_cli::client::{Client, ClientError, Row, quote_literal};
 
-/// Where the database has what was applied.
+/// The table that records the applied statements.
 const APPLIED: &str = "atoll_applied";
 
-/// Two of these commands at once would apply everything twice.
+/// The advisory lock key that keeps concurrent commands from applying statements twice.
 const LOCK: i64 = 0x0061_746f_6c6c;
 
 /// One SQL file.
@@ -24,14 +25,14 @@ pub(super) struct File {
     statements: Vec<Statement>,
 }
 
-/// A statement in it.
+/// A statement in an SQL file.
 struct Statement {
-    /// Without comments before it, and without its semicolon.
+    /// The statement's text, without leading comments or the final semicolon.
     sql: String,
     line: usize,
 }
 
-/// What has become of the files.
+/// Counts of the changes that were applied.
 #[derive(Default)]
 pub(super) struct Changes {
     applied: usize,
@@ -43,7 +44,7 @@ impl fmt::Display for Changes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Changes { applied, replaced, dropped } = self;
         if applied + replaced + dropped == 0 {
-            return f.write_str("and has all that its files say");
+            return f.write_str("with no changes to apply");
         }
         write!(f, "with {applied} new statements, {replaced} replaced, {dropped} dropped")
     }
@@ -59,7 +60,7 @@ pub(super) fn read(folder: &Folder, manifest: &Manifest) -> Result<Vec<File>> {
     manifest.files()?.iter().map(file).collect()
 }
 
-/// The sites that the files make.
+/// Returns the names of the sites that the files create.
 pub(super) fn sites(files: &[File]) -> Vec<String> {
     files.iter().flat_map(|file| &file.statements).filter_map(|statement| made_by(&statement.sql)).collect()
 }
@@ -74,11 +75,11 @@ fn statements(file: &str, text: &str) -> Result<Vec<Statement>> {
             Err(ApplicationError::Statement {
                 file: file.to_owned(),
                 line,
-                why: format!("{why} here: `atoll sql -f` takes it"),
+                why: format!("{why}; run it with `atoll sql -f` instead"),
             })
         };
         match piece {
-            Piece::Meta(_, line) => return refused(line, "a backslash command has no place"),
+            Piece::Meta(_, line) => return refused(line, "a backslash command is not allowed in an application file"),
             Piece::Statement(whole, line) => {
                 let sql = without_comments(&whole);
                 let line = line + whole[..whole.len() - sql.len()].matches('\n').count();
@@ -95,28 +96,33 @@ fn statements(file: &str, text: &str) -> Result<Vec<Statement>> {
     Ok(found)
 }
 
-/// Why a statement is none for a file that is applied statement by statement, and kept.
+/// Returns the reason why a statement is not allowed in an application file, whose statements are applied separately
+/// and recorded.
 fn out_of_place(sql: &str) -> Option<&'static str> {
     let first = sql.split_whitespace().next()?.to_ascii_uppercase();
     let lower = sql.to_ascii_lowercase();
     let is_role = ["ROLE", "USER"].iter().any(|kind| starts(sql, &["CREATE", kind]) || starts(sql, &["ALTER", kind]));
     match first.as_str() {
-        "COPY" => Some("COPY has no place"),
-        "BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK" | "SAVEPOINT" | "RELEASE" => {
-            Some("each statement is a transaction by itself, so this one has no place")
+        "COPY" => Some("COPY is not allowed in an application file"),
+        "BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK" | "SAVEPOINT" | "RELEASE" => Some(
+            "transaction control is not allowed in an application file, because each statement runs in its own \
+transaction",
+        ),
+        "SET" | "RESET" => {
+            Some("SET or RESET is not allowed in an application file, because settings last for only one session")
         }
-        "SET" | "RESET" => Some("settings last for one session, and have no place"),
         _ if is_role && lower.contains("password '") && !lower.contains("password 'scram-sha-256$") => {
-            Some("the database keeps these statements, so a password has no place")
+            Some("a password is not allowed in an application file, because its statements are stored in the database")
         }
         _ if lower.contains("://") && lower.contains('@') && made_by(sql).is_some() => Some(
-            "the database keeps these statements, so a URL with a password belongs into [sites] of atoll.toml, and has no place",
+            "a URL with a password belongs in [sites] of atoll.toml, because the statements of an application \
+file are stored in the database",
         ),
         _ => None,
     }
 }
 
-/// A statement from its first word on.
+/// Strips leading whitespace and comments from a statement.
 fn without_comments(sql: &str) -> &str {
     let mut rest = sql.trim_start();
     loop {
@@ -139,12 +145,12 @@ fn starts(sql: &str, words: &[&str]) -> bool {
     words.iter().all(|word| found.next().is_some_and(|other| other.eq_ignore_ascii_case(word)))
 }
 
-/// What a statement makes, by which a changed one is known again.
+/// The object that a statement creates, used to match a changed statement with its old version.
 #[derive(PartialEq, Eq)]
 enum Made {
-    /// An endpoint or a consumer, as DROP names it.
+    /// An endpoint or consumer, named as in a DROP statement.
     Stored(String),
-    /// Its kind and name.
+    /// Any other object, by kind and name.
     Other(String),
 }
 
@@ -170,18 +176,18 @@ fn made(sql: &str) -> Option<Made> {
         ["IF", "NOT", "EXISTS", "CONCURRENTLY"].iter().any(|other| other.eq_ignore_ascii_case(word))
     });
     let name = names.next()?.split('(').next()?.to_ascii_lowercase();
-    // An index may have no name of its own.
+    // An index may be unnamed.
     (!name.is_empty() && name != "on").then(|| Made::Other(format!("{} {name}", kind.to_lowercase())))
 }
 
-/// A statement that the database has.
+/// A statement that has already been applied.
 struct Applied {
     id: String,
     sql: String,
 }
 
-/// Applies what the database has not.
-/// `moved`: the sites that are at other servers from now on.
+/// Applies the statements that the database does not have yet. `moved` lists existing sites to redirect to other
+/// servers.
 pub(super) async fn apply(
     client: &mut Client,
     files: &[File],
@@ -197,14 +203,14 @@ pub(super) async fn apply(
         .await?;
     lead_to_servers(client, moved).await?;
     let mut changes = Changes::default();
-    // Once more, for what a new statement has dropped with what it needs.
+    // Run a second pass to recreate objects that a new statement dropped as dependents.
     if bring_up_to_date(client, files, placement, &mut changes).await? {
         bring_up_to_date(client, files, placement, &mut changes).await?;
     }
     Ok(changes)
 }
 
-/// Whether there was anything to do.
+/// Applies one pass of changes. Returns true if anything changed.
 async fn bring_up_to_date(
     client: &mut Client,
     files: &[File],
@@ -216,13 +222,13 @@ async fn bring_up_to_date(
     let text = |row: &Row, at| row.get(at).map(|text| text.into_owned()).unwrap_or_default();
     let mut applied: Vec<Applied> =
         found.rows.iter().map(|row| Applied { id: text(row, 0), sql: text(row, 1) }).collect();
-    // First, as they may be in the way of what is new.
+    // Drop first, because removed objects may conflict with new ones.
     changes.dropped += drop_stored(client, files, &mut applied).await?;
     forget_dropped_topics(client, &mut applied).await?;
     let mut new = vec![];
     for file in files {
         for statement in &file.statements {
-            // It may have stood in another file.
+            // Match by text only, because the statement may have moved from another file.
             match applied.iter().position(|old| old.sql == statement.sql) {
                 Some(at) => drop(applied.remove(at)),
                 None => new.push((file, statement)),
@@ -236,18 +242,19 @@ async fn bring_up_to_date(
         let old = old.map(|at| applied.remove(at));
         let kept = |what: &str| {
             let change = match old.as_ref().and_then(|old| alter::between(&old.sql, &statement.sql)) {
-                Some(statements) => format!("this behind it:\n{statements}"),
-                None => "an ALTER that changes it".to_owned(),
+                Some(statements) => format!("this after it:\n{statements}"),
+                None => "an ALTER statement that makes the change".to_owned(),
             };
             refused(format!(
-                "the {what} is there, and was made by another statement. Leave that as it was, and add {change}"
+                "{what} already exists and was created by a different statement. Restore the original statement, and \
+add {change}"
             ))
         };
         let what = match &made {
             Some(Made::Other(what)) if old.is_some() && !replaces(&statement.sql) => Some(what),
             _ => None,
         };
-        // It would be taken, and change nothing.
+        // With IF NOT EXISTS, the statement would succeed without changing anything.
         if let Some(what) = what.filter(|_| statement.sql.to_ascii_uppercase().contains("IF NOT EXISTS")) {
             return Err(kept(what));
         }
@@ -261,7 +268,7 @@ async fn bring_up_to_date(
     Ok(before != (changes.applied, changes.replaced, changes.dropped))
 }
 
-/// Has sites that are there already lead to the servers that are named now.
+/// Redirects existing sites to the servers that `placement` names.
 async fn lead_to_servers(client: &mut Client, placement: &Placement) -> Result<()> {
     for (site, change) in placement.moves() {
         let engine = format!("SELECT engine FROM atoll.sites WHERE name = {}", quote_literal(site));
@@ -275,8 +282,9 @@ async fn lead_to_servers(client: &mut Client, placement: &Placement) -> Result<(
     Ok(())
 }
 
-/// Drops the endpoints and consumers that no file has any more, and forgets what was granted on them; how many there were. Those that somebody else has
-/// dropped are forgotten, too, so that they are made again.
+/// Drops the endpoints and consumers that are no longer in any file, and removes their records and those of their
+/// grants. Also removes the records of those that were dropped manually, so that they are recreated. Returns the number
+/// dropped.
 async fn drop_stored(client: &mut Client, files: &[File], applied: &mut Vec<Applied>) -> Result<usize> {
     let there = "SELECT 'ENDPOINT ' || method || ' ' || quote_literal(path) FROM atoll.endpoints \
                  UNION ALL SELECT 'CONSUMER ' || quote_ident(name) FROM atoll.consumers";
@@ -307,9 +315,9 @@ async fn drop_stored(client: &mut Client, files: &[File], applied: &mut Vec<Appl
     Ok(gone.iter().filter(|name| there.contains(name)).count())
 }
 
-/// Forgets the topics that somebody has dropped, so that they are made again.
+/// Removes the records of topics that were dropped manually, so that they are recreated.
 async fn forget_dropped_topics(client: &mut Client, applied: &mut Vec<Applied>) -> Result<()> {
-    // Where the files drop or rename something themselves, a topic may be meant to be gone.
+    // If the files themselves drop or rename objects, a missing topic may be intentional.
     if applied.iter().any(|old| starts(&old.sql, &["DROP"]) || old.sql.to_ascii_uppercase().contains("RENAME TO")) {
         return Ok(());
     }
@@ -327,12 +335,12 @@ async fn forget_dropped_topics(client: &mut Client, applied: &mut Vec<Applied>) 
     Ok(())
 }
 
-/// Whether a statement says itself that it takes the place of another.
+/// Returns true for a CREATE OR REPLACE statement.
 fn replaces(sql: &str) -> bool {
     starts(sql, &["CREATE", "OR", "REPLACE"])
 }
 
-/// Runs a new statement, in the place of an old one if there is one.
+/// Runs and records a new statement, replacing the record of `old` if it is given.
 async fn run(
     client: &mut Client,
     file: &File,
@@ -355,16 +363,16 @@ async fn run(
         let forget = old.map(|old| format!("; DELETE FROM {APPLIED} WHERE id = {}", old.id)).unwrap_or_default();
         return in_one(client, &sql, &format!("{note}{forget}")).await;
     }
-    // A site is made by itself, as whatever lies there needs it to be open.
+    // A site is created in its own transaction, because it must be open before anything is stored on it.
     match client.query(&sql).await {
-        // Something came between it and its note.
+        // An earlier run created the site but was interrupted before recording it.
         Err(error) if error.sqlstate() == Some("42710") && old.is_none() => {}
         made => drop(made?),
     }
     client.query(&note).await.map(|_| ())
 }
 
-/// Runs a statement, and others that note it, as one transaction.
+/// Runs a statement and the statements that record it in one transaction.
 async fn in_one(client: &mut Client, sql: &str, note: &str) -> std::result::Result<(), ClientError> {
     client.query("BEGIN").await?;
     let run = async {
@@ -376,7 +384,7 @@ async fn in_one(client: &mut Client, sql: &str, note: &str) -> std::result::Resu
     outcome.and(ended).map(|_| ())
 }
 
-/// A statement behind its first word.
+/// Returns a statement without its first word.
 fn without_first(sql: &str) -> &str {
     sql.trim_start().trim_start_matches(|c: char| !c.is_whitespace()).trim_start()
 }

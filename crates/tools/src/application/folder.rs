@@ -1,6 +1,6 @@
-//! An application's folder: what `atoll.toml` says, and where its server keeps what it needs.
+//! An application's folder: its `atoll.toml` and the state files of its server.
 //!
-//! Invariant: a variable's value may be a password, so it is written to no file that other users can read.
+//! Invariant: a variable's value may be a password, so it is never written to a file that other users can read.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -19,34 +19,34 @@ use atoll_server::{password, text_file};
 
 const MANIFEST: &str = "atoll.toml";
 
-/// Where the commands keep their files, in the application's folder.
+/// The state directory inside the application's folder.
 const KEPT: &str = ".atoll";
 
-/// `atoll.toml`, before its variables are expanded.
+/// The contents of `atoll.toml`, before variables are expanded.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
     /// SQL files, in the order in which they are applied.
     files: toml::Value,
-    /// Database servers for sites that the files make: URLs, in which `${NAME}` stands for a variable.
+    /// URLs of external databases for the sites that the files create. `${NAME}` expands to a variable.
     #[serde(default)]
     sites: BTreeMap<String, String>,
-    /// Settings of the server, as `atoll serve --config` takes them.
+    /// Server settings, in the format of `atoll serve --config`.
     #[serde(default)]
     server: toml::Table,
-    /// From the environment, or else from `.env`.
+    /// Variables from the environment, with `.env` as a fallback.
     #[serde(skip)]
     variables: Variables,
 }
 
 impl Manifest {
-    /// The SQL files, in the order in which they are applied.
+    /// Returns the SQL files in the order in which they are applied.
     pub fn files(&self) -> Result<Vec<PathBuf>> {
         let files = self.variables.expand_list("files", &self.files).map_err(invalid_manifest)?;
         files.try_into().map_err(|e: toml::de::Error| invalid_manifest(format!("files: {}", e.message())))
     }
 
-    /// Where the files' sites are: what the command line says counts more.
+    /// Returns the placement of the files' sites. Command-line arguments take precedence over the manifest.
     pub fn placement(&self, known: &[String], args: &[SiteArg]) -> Result<Placement> {
         let mut placed = args.to_vec();
         for (name, url) in self.sites.iter().filter(|(name, _)| !args.iter().any(|arg| arg.is_of(name))) {
@@ -65,7 +65,8 @@ fn invalid_manifest(why: String) -> ApplicationError {
 pub struct Folder(PathBuf);
 
 impl Folder {
-    /// The folder that is named; without a name, this one, or the one whose application was started last.
+    /// Finds the named folder. Without a name, uses the current directory, or else the application that was started
+    /// last.
     pub fn find(named: Option<PathBuf>) -> Result<Folder> {
         let has_manifest = |dir: &PathBuf| dir.join(MANIFEST).is_file();
         let found = match named {
@@ -80,33 +81,33 @@ impl Folder {
         Ok(Folder(path))
     }
 
-    /// Where it is.
+    /// Returns the folder's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// What people call it.
+    /// Returns the application's display name.
     pub fn name(&self) -> String {
         self.0.file_name().map_or_else(|| "the application".into(), |name| name.to_string_lossy().into_owned())
     }
 
-    /// One of the files that the commands keep.
+    /// Returns the path of a file in the state directory.
     pub fn kept(&self, file: &str) -> PathBuf {
         self.0.join(KEPT).join(file)
     }
 
-    /// Reads one of the application's own files.
+    /// Reads a file in the application's folder.
     pub fn read(&self, file: &Path) -> Result<String> {
         let path = self.0.join(file);
         text_file::read(&path).map_err(|source| ApplicationError::File { path, source })
     }
 
-    /// Makes the place for what the commands keep. It is nothing for a repository.
+    /// Creates the state directory and excludes it from Git.
     pub fn prepare(&self) -> Result<()> {
         self.write(".gitignore", "*\n")
     }
 
-    /// Writes one of the files that the commands keep.
+    /// Writes a file in the state directory.
     pub fn write(&self, file: &str, text: &str) -> Result<()> {
         let path = self.kept(file);
         fs::create_dir_all(self.0.join(KEPT))
@@ -114,7 +115,7 @@ impl Folder {
             .map_err(|source| ApplicationError::File { path, source })
     }
 
-    /// Writes a kept file that only its owner may read. Call [`Folder::prepare`] first.
+    /// Writes a state file that only its owner may read. Call [`Folder::prepare`] first.
     pub fn write_private(&self, file: &str, text: &str) -> Result<()> {
         let path = self.kept(file);
         // The mode applies only to a new file.
@@ -125,7 +126,7 @@ impl Folder {
             .map_err(|source| ApplicationError::File { path, source })
     }
 
-    /// Removes all that the commands keep, and says where that was.
+    /// Removes the state directory and returns its path.
     pub fn remove(&self) -> Result<PathBuf> {
         let path = self.0.join(KEPT);
         match fs::remove_dir_all(&path) {
@@ -136,7 +137,7 @@ impl Folder {
         }
     }
 
-    /// What `atoll.toml` says.
+    /// Reads `atoll.toml` and its variables.
     pub fn manifest(&self) -> Result<Manifest> {
         let path = self.0.join(MANIFEST);
         let text = self.read(Path::new(MANIFEST))?;
@@ -152,7 +153,8 @@ impl Folder {
         Ok(manifest)
     }
 
-    /// The server's configuration: its files are in the application's folder, whatever the current one is.
+    /// Builds the server's configuration. Relative paths are resolved against the application's folder, not the current
+    /// directory.
     pub fn config(&self, manifest: &Manifest) -> Result<ServeConfig> {
         let wrong = |why: String| ApplicationError::Manifest { path: self.0.join(MANIFEST), why };
         let mut server = manifest.variables.expand_settings(&[], &manifest.server).map_err(wrong)?;
@@ -163,13 +165,16 @@ impl Folder {
         config.password_file = config.password_file.map(|file| self.0.join(file));
         let ports = config.http_addr.all().iter().chain([&config.sql_addr]).map(|address| address.port());
         if ports.into_iter().any(|port| port == 0) {
-            return Err(wrong("[server]: an application's ports are known before it starts, so none is 0".to_owned()));
+            return Err(wrong(
+                "[server]: port 0 is not allowed, because an application's ports must be known before it starts"
+                    .to_owned(),
+            ));
         }
         config.validate().map_err(|e| wrong(format!("[server]: {e}")))?;
         Ok(config)
     }
 
-    /// Makes this the application that is meant when none is named.
+    /// Records this application as the default for commands that name none.
     pub fn remember(&self) -> Result<()> {
         let Some(path) = last_started() else { return Ok(()) };
         let written = path.parent().map_or(Ok(()), fs::create_dir_all);
@@ -179,12 +184,13 @@ impl Folder {
     }
 }
 
-/// How clients reach the server.
+/// Returns the URL that clients use to connect to the server.
 pub fn url(config: &ServeConfig) -> String {
     format!("postgres://atoll@{}/atoll", config.sql_addr)
 }
 
-/// The same for these commands, which know the password that the server was given. It is to be shown to nobody.
+/// Returns the connection string for these commands. It may contain the server's password, so it must never be
+/// displayed.
 pub fn connection(config: &ServeConfig) -> String {
     let file = config.password_file.as_ref().filter(|_| env::var_os("PGPASSWORD").is_none());
     let password = file.and_then(|file| password::in_file(&fs::read(file).ok()?).ok());
@@ -198,7 +204,7 @@ pub fn connection(config: &ServeConfig) -> String {
     }
 }
 
-/// The file that says which application was started last, where XDG has it.
+/// Returns the path of the XDG state file that records the last application started.
 fn last_started() -> Option<PathBuf> {
     let under = |variable: &str| env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from);
     let state = under("XDG_STATE_HOME").or_else(|| under("HOME").map(|home| home.join(".local/state")))?;

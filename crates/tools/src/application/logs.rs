@@ -1,4 +1,4 @@
-//! `atoll logs`
+//! `atoll logs`: prints an application's server log.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::folder::Folder;
 use super::{ApplicationError, Result, process};
 
-/// How often it is looked whether there is more.
+/// The interval between checks for new lines.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Shows the log, or its lines with a word in them; `follow`: also those that are still to come.
+/// Prints the log, or only the lines that contain `word`. With `follow`, keeps printing new lines.
 pub(super) async fn show(folder: &Folder, word: Option<&str>, follow: bool) -> Result<()> {
     let path = folder.kept(process::LOG);
     let failed = |source| ApplicationError::File { path: path.clone(), source };
@@ -20,7 +20,7 @@ pub(super) async fn show(folder: &Folder, word: Option<&str>, follow: bool) -> R
         if read > 0 && line.ends_with(b"\n") || !follow && !line.is_empty() {
             if word.is_none_or(|word| String::from_utf8_lossy(&line).contains(word)) {
                 match io::stdout().lock().write_all(&line) {
-                    // The reader of a pipe has seen enough.
+                    // The reader has closed the pipe.
                     Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                     written => written.map_err(failed)?,
                 }

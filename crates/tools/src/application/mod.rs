@@ -1,6 +1,8 @@
-//! `atoll up`, `test`, `logs`, `restart`, `down`, `clean`: an application is a folder of SQL files, and a server that runs them.
+//! `atoll up`, `test`, `logs`, `restart`, `down` and `clean`. An application is a folder of SQL files and a server that
+//! runs them.
 //!
-//! Invariant: all that these commands keep is in the folder's `.atoll`, but for what lies at database servers that sites are placed at.
+//! Invariant: these commands store all application state in the folder's `.atoll` directory, except for the data of
+//! sites in external databases.
 
 mod alter;
 mod checks;
@@ -21,105 +23,106 @@ use atoll_cli::term;
 use atoll_server::config::ServeConfig;
 use folder::Folder;
 
-/// Why a command about an application did not succeed.
+/// An error from an application command.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplicationError {
-    /// There is none.
-    #[error("no application here: `atoll up DIR` starts the one whose atoll.toml is in DIR")]
+    /// No application was found.
+    #[error("no application found; run `atoll up DIR`, where DIR contains an atoll.toml")]
     None,
-    /// A file cannot be read or written.
+    /// A file could not be read or written.
     #[error("{path}: {source}")]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// `atoll.toml` makes no sense.
+    /// `atoll.toml` is invalid.
     #[error("{path}: {why}")]
     Manifest {
-        /// Where it is.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// A description of the problem.
         why: String,
     },
-    /// `--site`, or `[sites]`.
+    /// A `--site` argument or the `[sites]` section is invalid.
     #[error(transparent)]
     Site(#[from] SiteError),
-    /// A site cannot be led to a server any more.
+    /// An existing embedded site cannot be redirected to an external database.
     #[error(
-        "site {0} is in the application's own process, and its rows lie there: `atoll clean` begins anew, MOVE FRAGMENT takes them elsewhere"
+        "cannot redirect site {0} because it is embedded and stores its rows locally; move them with MOVE \
+FRAGMENT, or start over with `atoll clean`"
     )]
     Embedded(String),
-    /// The server did not start, or does not stop.
+    /// The server failed to start or stop.
     #[error("{0}")]
     Process(String),
-    /// The server is not reached.
+    /// Communication with the server failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// A statement of a file was refused.
+    /// A statement in a file was rejected.
     #[error("{file}:{line}: {why}")]
     Statement {
-        /// The file.
+        /// The file's name.
         file: String,
-        /// Its line.
+        /// The statement's line number.
         line: usize,
-        /// What the server says, or why it was not asked.
+        /// The server's error, or the reason why the statement was not sent.
         why: String,
     },
-    /// The file of checks makes no sense.
+    /// `checks.http` is invalid.
     #[error("checks.http:{line}: {why}")]
     Check {
-        /// Its line.
+        /// The line number.
         line: usize,
-        /// Why.
+        /// A description of the problem.
         why: String,
     },
 }
 
 type Result<T> = std::result::Result<T, ApplicationError>;
 
-/// Flags of `atoll up`.
+/// Arguments of `atoll up`.
 #[derive(Args, Debug)]
 pub struct UpArgs {
-    /// The application's folder [default: this one, or the one that was started last]
+    /// The application's folder [default: the current directory, or the last application started]
     dir: Option<PathBuf>,
-    /// Have a site at a database server instead of in the application's own process (repeatable)
+    /// Store a site in an external database instead of in the application's process (repeatable)
     #[arg(long = "site", value_name = "NAME=URL")]
     sites: Vec<SiteArg>,
 }
 
-/// Flags of the commands that only need to know which application is meant.
+/// Arguments of the commands that only take an application's folder.
 #[derive(Args, Debug)]
 pub struct DirArgs {
-    /// The application's folder [default: this one, or the one that was started last]
+    /// The application's folder [default: the current directory, or the last application started]
     dir: Option<PathBuf>,
 }
 
-/// Flags of `atoll test`.
+/// Arguments of `atoll test`.
 #[derive(Args, Debug)]
 pub struct TestArgs {
-    /// Show the checks of this part alone: what stands before the colon in their titles
+    /// Show only the checks of this part (the text before the colon in a check's title)
     part: Option<String>,
-    /// The application's folder [default: this one, or the one that was started last]
+    /// The application's folder [default: the current directory, or the last application started]
     #[arg(long)]
     dir: Option<PathBuf>,
 }
 
-/// Flags of `atoll logs`.
+/// Arguments of `atoll logs`.
 #[derive(Args, Debug)]
 pub struct LogsArgs {
-    /// Show the lines alone that contain this word
+    /// Show only lines that contain this text
     part: Option<String>,
-    /// Go on as lines come, until Ctrl-C
+    /// Keep printing new lines until Ctrl-C
     #[arg(long, short)]
     follow: bool,
-    /// The application's folder [default: this one, or the one that was started last]
+    /// The application's folder [default: the current directory, or the last application started]
     #[arg(long)]
     dir: Option<PathBuf>,
 }
 
-/// Starts an application, or brings one that runs up to date.
+/// Starts an application, or applies file changes to a running one.
 pub async fn up(args: UpArgs) -> ExitCode {
     ended(match read(args.dir, &args.sites) {
         Ok(application) => start(application).await,
@@ -127,13 +130,13 @@ pub async fn up(args: UpArgs) -> ExitCode {
     })
 }
 
-/// All that an application's folder says.
+/// An application as loaded from its folder.
 struct Application {
     folder: Folder,
     files: Vec<files::File>,
-    /// Where sites are made.
+    /// The placement of sites that will be created.
     placement: Placement,
-    /// Where the command line wants those that are there already.
+    /// The placement that the command line requests for existing sites.
     moved: Placement,
     config: ServeConfig,
 }
@@ -164,10 +167,10 @@ async fn start(application: Application) -> Result<()> {
     Ok(())
 }
 
-/// Stops an application, and starts it again.
+/// Restarts an application.
 pub async fn restart(args: DirArgs) -> ExitCode {
     let restarted = async {
-        // What would keep it from starting keeps it from being stopped.
+        // Read the files first, so that an application that could not start again is not stopped.
         let application = read(args.dir, &[])?;
         process::stop(&application.folder).await?;
         start(application).await
@@ -175,7 +178,7 @@ pub async fn restart(args: DirArgs) -> ExitCode {
     ended(restarted.await)
 }
 
-/// Stops an application; its data stays.
+/// Stops an application and keeps its data.
 pub async fn down(args: DirArgs) -> ExitCode {
     ended(halt(args.dir).await.map(|_| ()))
 }
@@ -187,12 +190,12 @@ async fn halt(dir: Option<PathBuf>) -> Result<Folder> {
     Ok(folder)
 }
 
-/// Stops an application, and removes its data.
+/// Stops an application and removes its data.
 pub async fn clean(args: DirArgs) -> ExitCode {
     let cleaned = async {
         let folder = halt(args.dir).await?;
         let removed = folder.remove()?;
-        term::say(format_args!("{} is removed; what lies elsewhere, as at database servers, stays", removed.display()));
+        term::say(format_args!("removed {}; data in external databases was not removed", removed.display()));
         Ok(())
     };
     ended(cleaned.await)
@@ -212,7 +215,7 @@ pub async fn test(args: TestArgs) -> ExitCode {
     }
 }
 
-/// Shows what an application's server has logged.
+/// Shows an application's server log.
 pub async fn logs(args: LogsArgs) -> ExitCode {
     let shown = async {
         let folder = Folder::find(args.dir)?;
@@ -221,7 +224,7 @@ pub async fn logs(args: LogsArgs) -> ExitCode {
     ended(shown.await)
 }
 
-/// The connection string of the application that is meant when nothing is said, if there is one.
+/// Returns the connection string of the default application, if it is running.
 pub fn url() -> Option<String> {
     let folder = Folder::find(None).ok()?;
     let config = process::config(&folder).ok()?;

@@ -1,6 +1,7 @@
-//! An application's server, which runs in the background.
+//! Manages an application's background server process.
 //!
-//! Invariant: a signal is sent to nobody but the process that was started for this folder: a number alone may by now be somebody else's.
+//! Invariant: a signal is sent only to the process that was started for this folder. A process ID alone is not
+//! sufficient, because it may have been reused.
 
 use std::fs::OpenOptions;
 use std::net::{SocketAddr, TcpListener};
@@ -14,33 +15,34 @@ use atoll_cli::client::{Client, Target};
 use atoll_cli::term;
 use atoll_server::config::ServeConfig;
 
-/// How long a server may take to answer, or to stop.
+/// The timeout for a server to accept connections or to stop.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// How long a killed process may keep its addresses.
+/// How long a killed process may keep its addresses bound.
 const DYING: Duration = Duration::from_secs(2);
 
-/// The server's configuration, by which its process is known.
+/// The server's configuration file. Its path on the command line identifies the server process.
 const CONFIG: &str = "server.toml";
 const PROCESS: &str = "process";
 pub(super) const LOG: &str = "log";
 
-/// Lines of the log that are shown when the server does not start.
+/// Number of log lines shown when the server fails to start.
 const LAST_LINES: usize = 10;
 
-/// A connection to the application's server, which is started if it does not run, and the configuration that it has.
+/// Connects to the application's server, starting it if necessary. Also returns the configuration that the server is
+/// running with.
 pub(super) async fn ensure(folder: &Folder, config: ServeConfig) -> Result<(Client, ServeConfig)> {
     let file = |path, source| ApplicationError::File { path, source };
     let written = toml::to_string(&config).map_err(|e| ApplicationError::Process(e.to_string()))?;
     if is_running(folder)? {
         let running = self::config(folder)?;
         if running != config {
-            term::say("[server] has changed: `atoll restart` makes it count");
+            term::say("[server] has changed; run `atoll restart` to apply it");
         }
         return Ok((answering(folder, &running, None).await?, running));
     }
-    // Whoever has them would be taken for this server.
+    // Otherwise another process listening on these addresses would be mistaken for this server.
     for address in config.http_addr.all().iter().chain([&config.sql_addr]) {
         until_free(*address).await?;
     }
@@ -51,7 +53,7 @@ pub(super) async fn ensure(folder: &Folder, config: ServeConfig) -> Result<(Clie
     let errors = output.try_clone().map_err(|e| file(log, e))?;
     let program = std::env::current_exe().map_err(|e| file("atoll".into(), e))?;
     let mut command = Command::new(program);
-    // They would count more than the file, and are meant for another server.
+    // `ATOLL_*` variables would override the file, and are meant for another server.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ATOLL_")) {
         command.env_remove(name);
     }
@@ -63,7 +65,7 @@ pub(super) async fn ensure(folder: &Folder, config: ServeConfig) -> Result<(Clie
         .stdin(Stdio::null())
         .stdout(output)
         .stderr(errors)
-        // A Ctrl-C in this shell is not meant for it.
+        // Use a separate process group, so that Ctrl-C in this shell does not stop the server.
         .process_group(0)
         .spawn()
         .map_err(|e| file("atoll serve".into(), e))?;
@@ -71,7 +73,8 @@ pub(super) async fn ensure(folder: &Folder, config: ServeConfig) -> Result<(Clie
     Ok((answering(folder, &config, Some(child)).await?, config))
 }
 
-/// Waits for a moment until nobody listens at an address: one who was killed keeps it for a little longer than its process is seen.
+/// Waits briefly for an address to become free. A killed process can hold its address for a moment after it has
+/// disappeared.
 async fn until_free(address: SocketAddr) -> Result<()> {
     let deadline = Instant::now() + DYING;
     loop {
@@ -79,14 +82,15 @@ async fn until_free(address: SocketAddr) -> Result<()> {
             Ok(_) => return Ok(()),
             Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
             Err(error) => {
-                let why = format!("{address}: {error}. [server] in atoll.toml takes other addresses");
+                let why =
+                    format!("could not bind {address}: {error}; set a different address under [server] in atoll.toml");
                 return Err(ApplicationError::Process(why));
             }
         }
     }
 }
 
-/// The configuration with which the application was started last; that of `atoll.toml` if it never was.
+/// Returns the configuration of the application's last start, or that of `atoll.toml` if it was never started.
 pub(super) fn config(folder: &Folder) -> Result<ServeConfig> {
     let path = folder.kept(CONFIG);
     match std::fs::read_to_string(&path) {
@@ -95,7 +99,7 @@ pub(super) fn config(folder: &Folder) -> Result<ServeConfig> {
     }
 }
 
-/// Waits until the server answers. `child`: it was started just now.
+/// Waits until the server accepts a connection. `child` is the server process if it was just started.
 async fn answering(folder: &Folder, config: &ServeConfig, mut child: Option<std::process::Child>) -> Result<Client> {
     let target = Target::parse(&folder::connection(config))?;
     let deadline = Instant::now() + PATIENCE;
@@ -105,11 +109,11 @@ async fn answering(folder: &Folder, config: &ServeConfig, mut child: Option<std:
             let log = std::fs::read_to_string(folder.kept(LOG)).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
-            return Err(ApplicationError::Process(format!("the server has ended ({status}):\n{last}")));
+            return Err(ApplicationError::Process(format!("server exited ({status}):\n{last}")));
         }
         match target.connect().await {
             Ok(client) => return Ok(client),
-            // It answers, and will say the same again, unless it is still starting.
+            // Retrying cannot change an error from the server, unless the server is still starting.
             Err(error) if error.sqlstate().is_some_and(|state| state != "57P03") => return Err(error.into()),
             Err(error) if Instant::now() > deadline => return Err(error.into()),
             Err(_) => {}
@@ -118,17 +122,17 @@ async fn answering(folder: &Folder, config: &ServeConfig, mut child: Option<std:
     }
 }
 
-/// The process of the application's server, if it runs.
+/// Returns the process ID of the application's server, if it is running.
 fn process(folder: &Folder) -> Result<Option<String>> {
     let Ok(id) = std::fs::read_to_string(folder.kept(PROCESS)) else { return Ok(None) };
     let arguments = match std::fs::read(format!("/proc/{id}/cmdline")) {
         Ok(arguments) => arguments,
         Err(_) if std::path::Path::new("/proc/self/cmdline").exists() => return Ok(None),
-        // Wide, or it would be cut at the terminal's width.
+        // `-ww` keeps the output from being truncated to the terminal's width.
         Err(_) => match Command::new("ps").args(["-ww", "-o", "args=", "-p", &id]).stderr(Stdio::null()).output() {
             Ok(shown) => shown.stdout,
             Err(error) => {
-                return Err(ApplicationError::Process(format!("ps does not tell whether process {id} runs: {error}")));
+                return Err(ApplicationError::Process(format!("could not run ps to check process {id}: {error}")));
             }
         },
     };
@@ -136,22 +140,22 @@ fn process(folder: &Folder) -> Result<Option<String>> {
     Ok(String::from_utf8_lossy(&arguments).contains(&*config.to_string_lossy()).then_some(id))
 }
 
-/// Whether the application's server runs.
+/// Returns true if the application's server is running.
 pub(super) fn is_running(folder: &Folder) -> Result<bool> {
     Ok(process(folder)?.is_some())
 }
 
-/// Has the server stop in order, and waits for it; false: it did not run.
+/// Stops the server gracefully and waits for it to exit. Returns false if it was not running.
 pub(super) async fn stop(folder: &Folder) -> Result<bool> {
     let Some(id) = process(folder)? else { return Ok(false) };
     let sent = Command::new("kill").args(["-TERM", &id]).status();
     if !sent.as_ref().is_ok_and(std::process::ExitStatus::success) {
-        return Err(ApplicationError::Process(format!("process {id} cannot be told to stop")));
+        return Err(ApplicationError::Process(format!("could not send SIGTERM to process {id}")));
     }
     let deadline = Instant::now() + PATIENCE;
     while is_running(folder)? {
         if Instant::now() > deadline {
-            return Err(ApplicationError::Process(format!("process {id} has not stopped after a minute")));
+            return Err(ApplicationError::Process(format!("process {id} did not stop within one minute")));
         }
         tokio::time::sleep(PAUSE).await;
     }

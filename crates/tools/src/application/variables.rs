@@ -16,7 +16,8 @@ use atoll_server::text_file;
 #[derive(Default)]
 pub(super) struct Variables {
     dotenv: BTreeMap<String, String>,
-    /// Why `.env` is unreadable. It may belong to another program, so this matters only if a variable is missing.
+    /// The error from reading `.env`, if any. The file may belong to another program, so this matters only if a
+    /// variable is missing.
     dotenv_error: Option<String>,
 }
 
@@ -30,7 +31,7 @@ impl Variables {
         }
     }
 
-    /// Expands a string. `key` is its place in the file, for errors.
+    /// Expands the variables in a string. `key` is its location in the file, for error messages.
     pub(super) fn expand(&self, key: &str, text: &str) -> Result<String, String> {
         let (mut expanded, mut rest) = (String::new(), text);
         while let Some((before, reference)) = rest.split_once("${") {
@@ -46,7 +47,7 @@ impl Variables {
     fn lookup(&self, key: &str, name: &str) -> Result<String, String> {
         env::var(name).ok().or_else(|| self.dotenv.get(name).cloned()).ok_or_else(|| match &self.dotenv_error {
             Some(error) => format!("{key} needs the variable {name}, but .env cannot be read: {error}"),
-            None => format!("{key} needs the variable {name}: set it, or write {name}=… into .env"),
+            None => format!("{key} needs the variable {name}; set it in the environment, or add {name}=... to .env"),
         })
     }
 
@@ -113,7 +114,7 @@ fn has_variable(value: &Value) -> bool {
     }
 }
 
-/// The values that a text can stand for, in order of preference.
+/// Returns the TOML values that a text can represent, in order of preference.
 fn scalars(text: &str) -> Vec<Value> {
     let mut values = vec![Value::from(text)];
     values.extend(text.trim().parse::<i64>().ok().map(Value::Integer));
@@ -128,7 +129,7 @@ fn is_list(path: &[&str]) -> bool {
     })
 }
 
-/// Why the server setting at `path` cannot have this value, or `None` if it can.
+/// Returns the error for setting `path` to `value`, or `None` if the value is valid.
 fn setting_error(path: &[&str], value: &Value) -> Option<String> {
     let mut config = value.clone();
     for name in path.iter().rev() {

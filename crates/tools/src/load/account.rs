@@ -1,22 +1,23 @@
-//! What a load that stopped leaves in the table, said in one sentence, and how to go on.
+//! The report for a load that stopped: which rows are in the table, and how to resume.
 
 use std::fmt::Write;
 
 use super::pipeline::{Fate, Part};
 
-/// What became of a file, as far as it was read.
+/// The outcome of the part of a file that was read.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Account {
-    /// In the order of the file; neighbours had different fates, or are transactions of unknown outcome.
+    /// The line ranges in file order. Adjacent ranges are merged if they have the same outcome, unless it is unknown.
     parts: Vec<Part>,
-    /// From here on nothing was loaded.
+    /// The first line from which nothing was loaded.
     rest: Option<u64>,
-    /// What is counted: `line`, or `object` in a JSON array.
+    /// The unit of positions: `line`, or `object` for a JSON array.
     unit: &'static str,
 }
 
 impl Account {
-    /// Sums up parts that are known in any order. `rest` is the first line that was not tried; `None` where all were.
+    /// Builds the report from ranges in any order. `rest` is the first line that was not attempted, or `None` if all
+    /// were.
     pub fn new(mut tried: Vec<Part>, mut rest: Option<u64>, unit: &'static str) -> Self {
         tried.sort_by_key(|part| part.first);
         let mut parts: Vec<Part> = Vec::new();
@@ -32,34 +33,34 @@ impl Account {
         Self { parts, rest, unit }
     }
 
-    /// What is in the table and what is not, of a load that put `loaded` rows there and rejected some or none.
+    /// Describes which rows are in the table, given the numbers of loaded and rejected rows.
     pub fn sentence(&self, loaded: u64, rejected: u64) -> String {
         let mut out = match self.lines(Fate::Done) {
             Some(lines) if loaded > 0 => {
                 format!(
                     "{lines} are in the table{}",
-                    if rejected > 0 { ", but for those in the reject file" } else { "" }
+                    if rejected > 0 { ", except for those in the reject file" } else { "" }
                 )
             }
-            _ => "no row of this load is certainly in the table".into(),
+            _ => "no row of this load is known to be in the table".into(),
         };
         if loaded == 0 && self.lines(Fate::Unknown).is_none() {
             return "no row of this load is in the table".into();
         }
         // Writing to a string cannot fail.
         if let Some(lines) = self.lines(Fate::Unknown) {
-            let _ = write!(out, "; {lines} may or may not be");
+            let _ = write!(out, "; {lines} may or may not be loaded");
         }
         if let Some(lines) = self.lines(Fate::Missing) {
-            let _ = write!(out, "; {lines} are not");
+            let _ = write!(out, "; {lines} were not loaded");
         }
         if let Some(rest) = self.rest {
-            let _ = write!(out, "; nothing from {} {rest} on is", self.unit);
+            let _ = write!(out, "; nothing from {} {rest} on was loaded", self.unit);
         }
         out
     }
 
-    /// How to load what is missing.
+    /// Returns the steps for loading the missing rows.
     pub fn advice(&self) -> Vec<String> {
         let mut steps = Vec::new();
         for part in &self.parts {
@@ -67,7 +68,7 @@ impl Account {
             match part.fate {
                 Fate::Done => {}
                 Fate::Unknown => steps.push(format!(
-                    "look for a row of {} in the table: all of them are there, or none; if none is, load them with {flags}",
+                    "check whether any row of {} is in the table (either all are or none is); if not, load them with {flags}",
                     self.span(part)
                 )),
                 Fate::Missing => steps.push(format!("load {} with {flags}", self.span(part))),
@@ -99,12 +100,12 @@ mod tests {
     fn neighbours_are_one_part() {
         let parts = vec![part(21, 29, Fate::Done), part(2, 10, Fate::Done), part(12, 20, Fate::Done)];
         let account = Account::new(parts, Some(31), "line");
-        assert_eq!(account.sentence(20, 0), "lines 2 to 29 are in the table; nothing from line 31 on is");
+        assert_eq!(account.sentence(20, 0), "lines 2 to 29 are in the table; nothing from line 31 on was loaded");
         assert_eq!(account.advice(), ["continue with --from-line 31"]);
         let account = Account::new(vec![part(2, 10, Fate::Done), part(11, 20, Fate::Missing)], Some(21), "line");
         assert_eq!(
             account.sentence(8, 1),
-            "lines 2 to 10 are in the table, but for those in the reject file; nothing from line 11 on is"
+            "lines 2 to 10 are in the table, except for those in the reject file; nothing from line 11 on was loaded"
         );
         assert_eq!(account.advice(), ["continue with --from-line 11"]);
     }
@@ -120,8 +121,8 @@ mod tests {
         let account = Account::new(parts, None, "object");
         assert_eq!(
             account.sentence(10, 0),
-            "objects 11 to 20 are in the table; objects 21 to 30 and objects 31 to 40 may or may not be; \
-             objects 1 to 10 are not"
+            "objects 11 to 20 are in the table; objects 21 to 30 and objects 31 to 40 may or may not be loaded; \
+             objects 1 to 10 were not loaded"
         );
         let steps = account.advice();
         assert_eq!(steps.len(), 3);
@@ -137,7 +138,7 @@ mod tests {
         let account = Account::new(vec![part(2, 10, Fate::Unknown)], None, "line");
         assert_eq!(
             account.sentence(0, 0),
-            "no row of this load is certainly in the table; lines 2 to 10 may or may not be"
+            "no row of this load is known to be in the table; lines 2 to 10 may or may not be loaded"
         );
     }
 }

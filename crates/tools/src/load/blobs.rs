@@ -1,6 +1,7 @@
-//! A directory of files as blobs, each with a row of its name.
+//! Uploads the files of a directory as blobs, and writes a row with each file's name.
 //!
-//! Invariant: a row is written when its file's bytes are kept, and again with the new ones if the load is repeated.
+//! Invariant: a row is written only after its file has been stored. Repeating the load updates the row with the new
+//! blob.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,19 +21,19 @@ use super::layout::TableColumn;
 use atoll_cli::client::{Target, quote_ident, quote_literal};
 use atoll_cli::term;
 
-/// Bytes of a file that are read at once.
+/// Number of bytes read from a file at a time.
 const PIECE: usize = 256 << 10;
 
-/// Rows that are written at once.
+/// Number of rows per INSERT.
 const ROWS: usize = 500;
 
-/// How long the server may take to answer when it has all bytes.
+/// The timeout for reading the server's response.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// The largest answer.
+/// Maximum size of a response.
 const ANSWER: usize = 1 << 20;
 
-/// What files are, by how their names end.
+/// Media types by file extension.
 const MEDIA_TYPES: [(&str, &str); 22] = [
     ("txt", "text/plain; charset=utf-8"),
     ("md", "text/markdown; charset=utf-8"),
@@ -58,20 +59,20 @@ const MEDIA_TYPES: [(&str, &str); 22] = [
     ("zip", "application/zip"),
 ];
 
-/// The server's entrance for blobs.
+/// A client for the server's blob upload route.
 pub(super) struct Entrance {
     /// Host and port.
     address: String,
-    /// Who brings them.
+    /// The value of the `Authorization` header.
     credentials: String,
 }
 
 impl Entrance {
-    /// That of a URL, for the user of a connection string.
+    /// Creates a client for `url` that authenticates as the user of the connection string.
     pub(super) fn new(url: &str, target: &Target) -> Result<Self, Refusal> {
         let rest = url.strip_prefix("http://").map(|rest| rest.trim_end_matches('/'));
         let Some(address) = rest.filter(|rest| !rest.is_empty() && !rest.contains('/')) else {
-            return Err(Refusal::Wrong(format!("{url}: blobs are brought to http://HOST:PORT")));
+            return Err(Refusal::Wrong(format!("invalid blob upload URL {url}, expected http://HOST:PORT")));
         };
         let address = if address.contains(':') { address.to_owned() } else { format!("{address}:80") };
         let both = [target.user().as_bytes(), b":", target.password().unwrap_or_default()].concat();
@@ -79,7 +80,7 @@ impl Entrance {
         Ok(Entrance { address, credentials })
     }
 
-    /// Brings a file's bytes: the blob's id.
+    /// Uploads a file and returns the blob's ID.
     async fn bring(&self, file: &Path) -> Result<String, Refusal> {
         let failed = |e: std::io::Error| Refusal::File(file.display().to_string(), e);
         let refused = |why: &dyn std::fmt::Display| Refusal::Wrong(format!("{}: {why}", file.display()));
@@ -95,21 +96,25 @@ impl Entrance {
             .header(CONTENT_TYPE, media_type(file))
             .header(AUTHORIZATION, &self.credentials);
         let connection = Connection::open(&self.address).await;
-        let mut connection =
-            connection.map_err(|e| refused(&format!("{}: {e} (--http-url names the server)", self.address)))?;
+        let mut connection = connection.map_err(|e| {
+            refused(&format!("could not connect to {}: {e} (set the server with --http-url)", self.address))
+        })?;
         let answer = connection.send(request, Body::stream(pieces)).await.map_err(|e| refused(&e))?;
         let is_kept = answer.status().is_success();
         let body = tokio::time::timeout(PATIENCE, atoll_http::read(answer, ANSWER)).await;
-        let body = body.map_err(|_| refused(&"the server does not answer"))?.map_err(|e| refused(&e))?.into_body();
+        let body = body
+            .map_err(|_| refused(&"timed out waiting for the server's response"))?
+            .map_err(|e| refused(&e))?
+            .into_body();
         let answer: Answer = serde_json::from_slice(&body).map_err(|e| refused(&e))?;
         match answer.id.filter(|_| is_kept) {
             Some(id) => Ok(id),
-            None => Err(refused(&answer.message.as_deref().unwrap_or("it was refused"))),
+            None => Err(refused(&answer.message.as_deref().unwrap_or("upload was rejected"))),
         }
     }
 }
 
-/// What the server says, of a blob or of an error.
+/// The server's response: a blob ID or an error message.
 #[derive(Deserialize)]
 struct Answer {
     id: Option<String>,
@@ -122,7 +127,7 @@ fn media_type(file: &Path) -> &'static str {
     known.map_or("application/octet-stream", |(_, media_type)| media_type)
 }
 
-/// Brings all files of a directory, `jobs` at once, and writes their names and blobs into the first two of these columns.
+/// Uploads all files in a directory, `jobs` at a time, and writes their names and blob IDs to the first two columns.
 pub(super) async fn load(
     directory: &Path,
     entrance: &Entrance,
@@ -131,21 +136,21 @@ pub(super) async fn load(
     jobs: usize,
 ) -> Result<(), Refusal> {
     let [name, blob, ..] = columns else {
-        return Err(Refusal::Wrong(format!("table {table} needs two columns: a file's name, and its blob")));
+        return Err(Refusal::Wrong(format!("table {table} must have two columns, for the file name and the blob")));
     };
     let (name, blob) = (quote_ident(&name.name), quote_ident(&blob.name));
     let files = within(directory)?;
     if files.is_empty() {
-        return Err(Refusal::Wrong(format!("{}: there are no files", directory.display())));
+        return Err(Refusal::Wrong(format!("{}: no files found", directory.display())));
     }
     let mut client = target.connect().await?;
     let insert = format!("INSERT INTO {table} ({name}, {blob})");
     let again = format!("ON CONFLICT ({name}) DO UPDATE SET {blob} = excluded.{blob}");
-    // Before anything is sent: whether the first column is unique.
+    // Check that the first column is unique before uploading anything.
     client.query(&format!("{insert} SELECT NULL, NULL WHERE false {again}")).await?;
     let brought = stream::iter(&files).map(|file| async move {
         let named = file.strip_prefix(directory).unwrap_or(file).to_str();
-        let named = named.ok_or_else(|| Refusal::Wrong(format!("{}: its name is not UTF-8", file.display())))?;
+        let named = named.ok_or_else(|| Refusal::Wrong(format!("{}: file name is not valid UTF-8", file.display())))?;
         Ok::<_, Refusal>((named.to_owned(), entrance.bring(file).await?))
     });
     let mut chunks = std::pin::pin!(brought.buffered(jobs).try_chunks(ROWS));
@@ -163,7 +168,10 @@ pub(super) async fn load(
         }
         if let Some(failure) = failure {
             if count > 0 {
-                term::say(format_args!("{} files were brought; begin again to go on", term::thousands(count)));
+                term::say(format_args!(
+                    "{} files were uploaded; run the command again to continue",
+                    term::thousands(count)
+                ));
             }
             return Err(failure);
         }
@@ -173,7 +181,8 @@ pub(super) async fn load(
     Ok(())
 }
 
-/// The files of a directory and of those within it, in order, but for hidden ones. Links to directories are not followed, as they may lead back.
+/// Lists the files under a directory recursively, sorted and without hidden ones. Symbolic links to directories are not
+/// followed, because they may form a cycle.
 fn within(directory: &Path) -> Result<Vec<PathBuf>, Refusal> {
     let (mut found, mut open) = (vec![], vec![directory.to_owned()]);
     while let Some(directory) = open.pop() {

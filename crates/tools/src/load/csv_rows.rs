@@ -56,7 +56,7 @@ impl CsvRows {
             out.extend_from_slice(row);
         }
         if out[start..] == *b"\\." {
-            // Servers before PostgreSQL 18 would take it for the end of the data.
+            // Servers before PostgreSQL 18 would treat it as the end-of-data marker.
             return Err(BadRow::malformed("a line that is only \\. ends a COPY; quote it"));
         }
         Ok(())
@@ -106,7 +106,8 @@ impl CsvRows {
         has_text
     }
 
-    /// The fast path: one pass that finds the bytes without which the default rules change nothing.
+    /// Returns false if the default rules certainly leave the row unchanged. This is the fast path, and makes one pass
+    /// over the row.
     fn may_need_conversion(&self, row: &[u8]) -> bool {
         let Some(&first) = self.kinds.first() else { return false };
         let (mut kind, mut field, mut quoted) = (first, 0usize, false);

@@ -22,7 +22,7 @@ pub enum DateOrderArg {
 }
 
 impl DateOrderArg {
-    /// The `DateStyle` that reads dates in this order.
+    /// Returns the `DateStyle` that reads dates in this order.
     pub fn date_style(self) -> &'static str {
         match self {
             Self::Mdy => "ISO, MDY",
@@ -54,7 +54,7 @@ pub struct Doubt {
 }
 
 impl Doubt {
-    /// The text of the warning. `unit` is what the file consists of: "line" or "object".
+    /// Returns the text of the warning. `unit` is the unit of positions: "line" or "object".
     pub fn warning(&self, unit: &str) -> String {
         let Self { column, line, value } = self;
         format!(
@@ -68,7 +68,7 @@ impl Doubt {
 #[derive(Default)]
 pub struct DateCheck {
     delimiter: u8,
-    /// In the order of their fields.
+    /// The date columns in field order.
     columns: Vec<DateColumn>,
 }
 
@@ -97,7 +97,7 @@ impl DateCheck {
         }
     }
 
-    /// Returns one example for each column that the rows so far leave in doubt.
+    /// Returns one example for each column that is still ambiguous.
     pub fn doubts(self) -> Vec<Doubt> {
         let doubt = |column: DateColumn| {
             let (line, value) = column.alternatives.into_iter().find_map(|(_, evidence)| match evidence {
@@ -117,7 +117,7 @@ struct DateColumn {
     alternatives: [(DateOrder, Evidence); 2],
 }
 
-/// What the values of a column show about one alternative order.
+/// The evidence that a column's values give for one alternative order.
 enum Evidence {
     /// Every value is the same date as in month-first order.
     Absent,
@@ -165,7 +165,7 @@ fn parse(text: &str, order: DateOrder) -> Option<Value> {
 mod tests {
     use super::*;
 
-    /// The lines of the examples in a file with a text column and a date column.
+    /// Returns the lines reported as ambiguous for a file with a text column and a date column.
     fn doubted(dates: &[&str]) -> Vec<u64> {
         let column = |name: &str| TableColumn { name: name.into(), data_type: name.into(), nullable: true };
         let mut check = DateCheck::new(&[column("text"), column("date")], b';');

@@ -1,6 +1,6 @@
-//! A directory with a file, or several, for each table.
+//! Loads a directory that has one or more files for each table.
 //!
-//! Invariant: tables come behind those that their rows refer to.
+//! Invariant: a table is loaded after the tables that it references.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,24 +8,25 @@ use std::path::{Path, PathBuf};
 use super::Refusal;
 use atoll_cli::client::{Target, quote_ident};
 
-/// Who refers to whom.
+/// A query for the pairs of referencing and referenced tables.
 const REFERENCES: &str = "SELECT c.relname, p.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid \
      JOIN pg_class p ON p.oid = k.confrelid WHERE k.contype = 'f' AND c.oid <> p.oid";
 
-/// Its files, each with the table of its name: `users.csv`, `users.2.csv` and `users.json.gz` go into `users`.
+/// Lists a directory's files, each with its target table. `users.csv`, `users.2.csv` and `users.json.gz` all go into
+/// `users`.
 pub(super) async fn files(directory: &Path, target: &Target) -> Result<Vec<(String, PathBuf)>, Refusal> {
     let unreadable = |e| Refusal::File(directory.display().to_string(), e);
     let mut files = vec![];
     for entry in std::fs::read_dir(directory).map_err(unreadable)? {
         let path = entry.map_err(unreadable)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        // What an earlier load has refused is no table's.
+        // Skip the reject files of earlier loads.
         if path.is_file() && !name.starts_with('.') && !name.ends_with(".rej") {
             files.push((name.split('.').next().unwrap_or_default().to_lowercase(), path));
         }
     }
     if files.is_empty() {
-        return Err(Refusal::Wrong(format!("{}: there are no files", directory.display())));
+        return Err(Refusal::Wrong(format!("{}: no files found", directory.display())));
     }
     let mut client = target.connect().await?;
     let found = client.query(REFERENCES).await?;
@@ -39,7 +40,8 @@ pub(super) async fn files(directory: &Path, target: &Target) -> Result<Vec<(Stri
     Ok(files.into_iter().map(|(table, path)| (quote_ident(&table), path)).collect())
 }
 
-/// The length of the longest chain of tables above one. In a circle there is no order, and it ends somewhere.
+/// Returns the length of the longest chain of references from a table. For a cycle, which has no valid order, the
+/// length is capped.
 fn depth(table: &str, parents: &BTreeMap<String, Vec<String>>) -> usize {
     let mut level = vec![table];
     for depth in 0..=parents.len() {

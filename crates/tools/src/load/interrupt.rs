@@ -1,4 +1,4 @@
-//! Ctrl-C during a load: the first lets rows on their way arrive, the second does not wait for them.
+//! Ctrl-C handling during a load. The first signal waits for the rows in flight, and the second stops immediately.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,26 +10,26 @@ use super::pipeline::Counters;
 use atoll_cli::signals::StopSignals;
 use atoll_cli::term;
 
-/// What the signals have asked for so far.
+/// The stop requests received so far.
 pub struct Interrupt {
-    /// To stop.
+    /// Cancelled by the first signal, which requests a graceful stop.
     pub asked: CancellationToken,
-    /// To stop at once.
+    /// Cancelled by the second signal, which requests an immediate stop.
     pub now: CancellationToken,
 }
 
 impl Interrupt {
-    /// Listens from now on, until the program ends.
+    /// Listens for signals until the program exits.
     pub fn listen() -> Self {
         let (asked, now) = (CancellationToken::new(), CancellationToken::new());
         let interrupt = Self { asked: asked.clone(), now: now.clone() };
-        // Where signals cannot be had, they end the program as ever.
+        // If the handlers cannot be installed, signals terminate the program as usual.
         if let Ok(mut signals) = StopSignals::listen() {
             tokio::spawn(async move {
                 let name = signals.next().await;
                 asked.cancel();
                 term::say(format_args!(
-                    "{name}: stopping when the rows on their way are in; once more to stop at once"
+                    "{name}: stopping after the rows in flight are loaded; send the signal once more to stop immediately"
                 ));
                 signals.next().await;
                 now.cancel();
@@ -38,7 +38,7 @@ impl Interrupt {
         interrupt
     }
 
-    /// Stops a load when that is asked for; to be aborted when it has ended.
+    /// Spawns a task that stops a load on the first signal. Abort the task when the load ends.
     pub fn stops(&self, counters: Arc<Counters>) -> JoinHandle<()> {
         let asked = self.asked.clone();
         tokio::spawn(async move {

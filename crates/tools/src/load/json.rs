@@ -1,4 +1,4 @@
-//! JSON objects, and the rows that they are.
+//! Reads JSON objects and converts them to rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead};
@@ -12,39 +12,40 @@ use super::numbers::json_integer;
 use super::records::MAX_RECORD;
 use super::values::{BadRow, Kind, Replacement, ValueRules};
 
-/// The largest number of skipped keys that are reported.
+/// Maximum number of skipped keys that are reported.
 const MAX_SKIPPED_KEYS: usize = 20;
-/// The largest number of characters that are reported of a skipped key.
+/// Maximum number of characters reported for a skipped key.
 const MAX_KEY_CHARS: usize = 64;
 
-/// Whether a JSON file that begins like this has its objects in an array, or over several lines, instead of one on each.
+/// Returns true if a JSON file that starts with `head` contains an array or multi-line objects, instead of one object
+/// per line.
 pub fn spans_lines(head: &[u8]) -> bool {
     let head = head.trim_ascii_start();
     let line = head.split(|b| *b == b'\n').next().unwrap_or_default();
     line.starts_with(b"[") || line.trim_ascii_end() == b"{"
 }
 
-/// Cuts the elements out of an array, or objects that follow each other, without holding more than one of them.
+/// Streams the elements of a JSON array, or consecutive objects, holding only one in memory at a time.
 pub struct Objects<R> {
     input: R,
-    /// The number of the next one, from 1.
+    /// The 1-based number of the next element.
     pub number: u64,
-    /// Whether an array is open.
+    /// True while inside an array.
     open: bool,
 }
 
 impl<R: BufRead> Objects<R> {
-    /// Reads a file for which [`spans_lines`] holds.
+    /// Creates a reader for a file for which [`spans_lines`] is true.
     pub fn new(input: R) -> Self {
         Self { input, number: 1, open: false }
     }
 
-    /// Appends the next element to `out`, and a newline; its number, or `None` at the end.
+    /// Appends the next element and a newline to `out`. Returns its number, or `None` at the end.
     pub fn next(&mut self, out: &mut Vec<u8>) -> io::Result<Option<u64>> {
         let wrong = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         loop {
             match self.input.fill_buf()?.first() {
-                None if self.open => return wrong("the JSON array has no end: the file is cut off".into()),
+                None if self.open => return wrong("unterminated JSON array; the file is truncated".into()),
                 None => return Ok(None),
                 Some(b'[') if !self.open => self.open = true,
                 Some(b']') if self.open => self.open = false,
@@ -59,7 +60,7 @@ impl<R: BufRead> Objects<R> {
         while !scan.ended {
             let buffer = self.input.fill_buf()?;
             if buffer.is_empty() {
-                return wrong(format!("object {number} has no end: the file is cut off"));
+                return wrong(format!("object {number} is unterminated; the file is truncated"));
             }
             let length = scan.advance(buffer);
             out.extend_from_slice(&buffer[..length]);
@@ -74,7 +75,8 @@ impl<R: BufRead> Objects<R> {
     }
 }
 
-/// Finds the end of one JSON value. Brackets of different kinds count alike: who parses the value sees whether they match.
+/// Finds the end of one JSON value. It does not distinguish kinds of brackets, because the parser checks that they
+/// match.
 #[derive(Default)]
 struct Scan {
     begun: bool,
@@ -85,7 +87,7 @@ struct Scan {
 }
 
 impl Scan {
-    /// How many bytes of `buffer` belong to the value.
+    /// Returns the number of bytes of `buffer` that belong to the value.
     fn advance(&mut self, buffer: &[u8]) -> usize {
         let mut at = 0;
         while at < buffer.len() && !self.ended {
@@ -107,7 +109,7 @@ impl Scan {
                     self.depth -= 1;
                     self.ended = self.depth == 0;
                 }
-                // What ends a number or a word is not part of it.
+                // The delimiter after a number or keyword is not part of it.
                 b',' | b']' | b'}' | b' ' | b'\t' | b'\r' | b'\n' if self.depth == 0 => {
                     self.ended = true;
                     if self.begun {
@@ -207,7 +209,7 @@ fn unquoted(raw: &str) -> Result<String, BadRow> {
     serde_json::from_str(raw).map_err(|e| BadRow::malformed(e.to_string()))
 }
 
-/// A JSON array as PostgreSQL's array literal.
+/// Converts a JSON array to a PostgreSQL array literal.
 fn array_literal(raw: &str) -> Result<String, BadRow> {
     let items: Vec<&RawValue> = serde_json::from_str(raw).map_err(|e| BadRow::malformed(e.to_string()))?;
     let mut out = String::from("{");
@@ -233,7 +235,7 @@ fn array_literal(raw: &str) -> Result<String, BadRow> {
 mod tests {
     use super::*;
 
-    /// The elements of a text that is read through a buffer of this size, and the error at its end.
+    /// Reads `text` through a buffer of the given size, and returns its elements and the final error.
     fn objects(text: &str, buffer: usize) -> (Vec<String>, String) {
         let mut objects = Objects::new(io::BufReader::with_capacity(buffer, text.as_bytes()));
         let mut found = Vec::new();
@@ -262,10 +264,10 @@ mod tests {
             assert_eq!(objects("[]", buffer), (vec![], String::new()));
             for cut in ["[{}", "[{},", "[{},{\"a\":"] {
                 let (found, error) = objects(cut, buffer);
-                assert!(found == ["{}"] && error.contains("cut off"), "{cut}: {error}");
+                assert!(found == ["{}"] && error.contains("truncated"), "{cut}: {error}");
             }
         }
-        assert_eq!(objects("]]", 9).0.len(), 2, "what makes no sense ends as well");
+        assert_eq!(objects("]]", 9).0.len(), 2, "malformed input must not cause an endless loop");
     }
 
     #[test]

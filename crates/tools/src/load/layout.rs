@@ -1,18 +1,19 @@
-//! How a CSV file is laid out: its delimiter, its columns, and what its lines have beside values.
+//! The layout of a CSV file: its delimiter, its columns, and any extra fields or delimiters in its lines.
 //!
-//! Invariant: nothing is guessed where two readings are possible. A header decides by the table's columns; else the caller says it.
+//! Invariant: an ambiguous layout is never guessed. The header is matched against the table's columns. If that does not
+//! decide, the user must specify the layout.
 
 use super::encoding;
 use super::records::split_fields;
 
-/// A column of the table, as far as a load depends on it.
+/// The properties of a table column that a load depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableColumn {
-    /// Its name.
+    /// The column's name.
     pub name: String,
-    /// Its type as `information_schema` names it.
+    /// The column's type as named in `information_schema`.
     pub data_type: String,
-    /// Whether it takes NULL.
+    /// True if the column accepts NULL.
     pub nullable: bool,
 }
 
@@ -23,31 +24,31 @@ impl TableColumn {
     }
 }
 
-/// What stands between fields, in files as people save them.
+/// The delimiters that can be detected.
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
-/// The number of lines in which a header is looked for, to suggest `--skip-lines`.
+/// Number of lines searched for a header, to suggest `--skip-lines`.
 const HEADER_SEARCH_LINES: usize = 50;
 
-/// What the flags say of a file.
+/// The layout options from the command line.
 #[derive(Clone, Copy, Debug)]
 pub struct Given<'a> {
     /// The table's name, for messages.
     pub table: &'a str,
     /// The delimiter.
     pub delimiter: Option<u8>,
-    /// The columns, if it does not say them itself.
+    /// The file's columns, if they are not taken from its header.
     pub columns: &'a [String],
-    /// What stands for NULL.
+    /// The text that represents NULL.
     pub null: &'a str,
-    /// Whether fields that match no column are skipped.
+    /// True if fields that match no column are skipped.
     pub ignore_extra: bool,
 }
 
 /// The layout of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// What stands between fields.
+    /// The field delimiter.
     pub delimiter: u8,
     /// The table's columns for the fields that are loaded, in the file's order.
     pub columns: Vec<TableColumn>,
@@ -57,14 +58,14 @@ pub struct Layout {
     pub skipped: Vec<String>,
     /// The largest number of unnamed fields that may be skipped at the end of a row.
     max_unnamed: usize,
-    /// Delimiters behind the last field of each line.
+    /// The number of delimiters after the last field of each line.
     trailing: usize,
-    /// Whether a line without any value cannot be a row, because one of its columns takes no NULL.
+    /// True if a line without values cannot be a row, because one of its columns is NOT NULL.
     needs_values: bool,
 }
 
 impl Layout {
-    /// The layout that the flags give, and the header where there is one.
+    /// Determines the layout from the options and, if there is one, the header.
     pub fn new(header: Option<&[u8]>, table: &[TableColumn], given: &Given<'_>) -> Result<Self, String> {
         let named = |names: Vec<String>| Header { delimiter: b',', names, unnamed: usize::MAX };
         let Header { delimiter, names, unnamed } = match header {
@@ -103,7 +104,8 @@ impl Layout {
         Ok(Self { delimiter, columns, loaded, skipped, max_unnamed, trailing: 0, needs_values })
     }
 
-    /// Learns from the first row whether rows end with unnamed fields to skip, or with delimiters as in TPC-H's files.
+    /// Detects from the first row whether rows end with unnamed fields to skip, or with trailing delimiters as in TPC-H
+    /// files.
     pub fn learn(&mut self, row: &[u8]) {
         let more = count_fields(row, self.delimiter).saturating_sub(self.loaded.len());
         if more <= self.max_unnamed {
@@ -113,7 +115,7 @@ impl Layout {
         }
     }
 
-    /// Another delimiter that the first row speaks for, where this one leaves it in one piece.
+    /// Suggests another delimiter if the current one does not split the first row.
     pub fn doubt(&self, row: &[u8]) -> Option<char> {
         if self.loaded.len() < 2 || count_fields(row, self.delimiter) > 1 {
             return None;
@@ -121,7 +123,7 @@ impl Layout {
         DELIMITERS.into_iter().find(|d| count_fields(row, *d) > 1).map(char::from)
     }
 
-    /// The row that a record is, without its line end; `None` where it says nothing.
+    /// Returns a record's row without its line ending, or `None` for a blank record.
     #[inline]
     pub fn row<'a>(&self, record: &'a [u8]) -> Option<&'a [u8]> {
         let line = record.strip_suffix(b"\n").unwrap_or(record);
@@ -131,13 +133,13 @@ impl Layout {
         {
             return None;
         }
-        // Quotes are closed at the end of a record, so a delimiter there is one.
+        // All quotes are closed at the end of a record, so a trailing delimiter is never quoted.
         let ended = self.trailing > 0 && ends_with(line, self.delimiter, self.trailing);
         Some(if ended { &line[..line.len() - self.trailing] } else { line })
     }
 }
 
-/// The delimiter that a first line like `sep=;` names, as Excel reads and writes it.
+/// Returns the delimiter from a first line such as `sep=;`, as used by Excel.
 pub fn separator_line(record: &[u8]) -> Option<u8> {
     let line = record.strip_suffix(b"\n")?;
     let line = line.strip_prefix(b"\"").and_then(|l| l.strip_suffix(b"\"")).unwrap_or(line);
@@ -174,12 +176,12 @@ impl Header {
     }
 }
 
-/// Splits a header at the delimiter with which it names columns of the table.
+/// Splits a header using the delimiter that yields the table's column names.
 fn read_header(header: &[u8], table: &[TableColumn], given: Option<u8>) -> Result<Header, String> {
     let candidates = given.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
     let mut readings = Vec::new();
     for delimiter in candidates {
-        let record = fields(header, delimiter).ok_or("the header cannot be read")?;
+        let record = fields(header, delimiter).ok_or("could not parse the header")?;
         let names =
             record.iter().map(|name| std::str::from_utf8(name).map(str::to_owned)).collect::<Result<Vec<_>, _>>();
         let mut names = names.map_err(|_| format!("the header is not valid UTF-8; {}", encoding::HINT))?;
@@ -191,15 +193,14 @@ fn read_header(header: &[u8], table: &[TableColumn], given: Option<u8>) -> Resul
         readings.push((known == reading.names.len(), known, reading));
     }
     let fitting = readings.iter().filter(|(fits, ..)| *fits).count();
-    // A comma is what one expects, whatever else the names of columns contain.
+    // The comma wins if it fits, even if column names contain other delimiters.
     if fitting > 1 && readings.first().is_some_and(|(fits, ..)| !fits) {
-        return Err(
-            "the header names columns of the table with more than one delimiter: say which with --delimiter".into()
-        );
+        return Err("the header matches the table with more than one delimiter; specify one with --delimiter".into());
     }
-    // The first that fits; where none does, the one that comes closest tells what is wrong. Of equals `max_by_key` takes the last.
+    // Take the first delimiter that fits, or else the closest match for the error message. The order is reversed
+    // because `max_by_key` returns the last of equal elements.
     let best = readings.into_iter().rev().max_by_key(|(fits, known, _)| (*fits, if *fits { 0 } else { *known }));
-    best.map(|(_, _, reading)| reading).ok_or_else(|| "the header cannot be read".into())
+    best.map(|(_, _, reading)| reading).ok_or_else(|| "could not parse the header".into())
 }
 
 /// Returns the position of the column that a header name or JSON key refers to.

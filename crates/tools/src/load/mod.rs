@@ -1,7 +1,7 @@
-//! `atoll load`: files into a table, through COPY.
+//! `atoll load`: loads files into a table through COPY.
 //!
-//! Invariant: each row of a file is loaded, or stands in the reject file, or is part of the lines that are named when the load
-//! stops, so it can be continued without losing or doubling a row.
+//! Invariant: each row of a file is loaded, written to the reject file, or within the line ranges reported when the
+//! load stops. A load can therefore be resumed without losing or duplicating a row.
 
 mod account;
 mod blobs;
@@ -46,28 +46,28 @@ use progress::{Measure, Progress};
 use reader::{Ended, Reader};
 use rejects::RejectFile;
 
-/// Flags of `atoll load`.
+/// Arguments of `atoll load`.
 #[derive(Args, Clone, Debug)]
 pub struct LoadArgs {
-    /// The table, with its schema where it needs one
+    /// The target table, optionally schema-qualified
     #[arg(required_unless_present = "dir")]
     table: Option<String>,
-    /// Files or globs, plain or gzip; `-` is standard input
+    /// Files or glob patterns, plain or gzip-compressed; `-` reads standard input
     #[arg(required_unless_present_any = ["dir", "blobs"])]
     files: Vec<String>,
-    /// Load each file of this directory into the table of its name, instead
+    /// Load each file in this directory into the table of the same name
     #[arg(long, value_name = "DIR", conflicts_with_all = ["table", "files", "columns"])]
     dir: Option<PathBuf>,
-    /// Keep each file of this directory as a blob, instead, and write its name and the blob's id into the table's first two columns
+    /// Upload each file in this directory as a blob, and write its name and blob ID to the table's first two columns
     #[arg(long, value_name = "DIR", conflicts_with_all = ["files", "dir"])]
     blobs: Option<PathBuf>,
-    /// Where the server takes blobs
+    /// The server's HTTP address, for uploading blobs
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080", requires = "blobs")]
     http_url: String,
-    /// The server
+    /// The server's connection URL
     #[arg(long, env = "ATOLL_URL", default_value = crate::sql::DEFAULT_URL, hide_env_values = true)]
     url: String,
-    /// The form of the files [default: by name: .json, .jsonl and .ndjson are JSON, others CSV]
+    /// The file format [default: JSON for .json, .jsonl and .ndjson, otherwise CSV]
     #[arg(long)]
     format: Option<Format>,
     /// The encoding of files that have no byte order mark, such as windows-1252, macintosh or gbk [default: utf-8]
@@ -79,13 +79,13 @@ pub struct LoadArgs {
     /// Skip CSV columns and JSON keys that the table does not have
     #[arg(long)]
     ignore_extra: bool,
-    /// The columns of a CSV file, in its order, instead of its header's
+    /// The columns of a CSV file in order, overriding its header
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     columns: Vec<String>,
-    /// The first record of a CSV file is data
+    /// Treat the first record of a CSV file as data
     #[arg(long)]
     no_header: bool,
-    /// What stands between the fields of a CSV file [default: what its header tells, or a comma]
+    /// The CSV field delimiter [default: detected from the header, or a comma]
     #[arg(short, long, value_parser = delimiter)]
     delimiter: Option<char>,
     /// The text that means NULL in an unquoted CSV field
@@ -103,37 +103,37 @@ pub struct LoadArgs {
     /// The order of day, month and year in dates like 02.01.2001 [default: the server's DateStyle, normally mdy]
     #[arg(long, value_name = "ORDER")]
     date_order: Option<DateOrderArg>,
-    /// Refused rows that are allowed; one more stops the load
+    /// Stop the load if more than this many rows are rejected
     #[arg(long, default_value_t = 0, value_name = "N")]
     max_errors: u64,
-    /// Write refused rows here [default: FILE.rej]
+    /// Write rejected rows to this file [default: FILE.rej]
     #[arg(long, value_name = "FILE")]
     rejects: Option<PathBuf>,
-    /// Begin with this line of the file, to continue a load that stopped
+    /// Start at this line of the file, to resume a load that stopped
     #[arg(long, value_name = "LINE", default_value_t = 1)]
     from_line: u64,
-    /// End with this line of the file
+    /// Stop after this line of the file
     #[arg(long, value_name = "LINE")]
     to_line: Option<u64>,
-    /// Connections used at once
+    /// Number of parallel connections
     #[arg(short, long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=64))]
     jobs: u16,
-    /// Rows in one COPY, which is one transaction
+    /// Number of rows per COPY; each COPY is one transaction
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(1..))]
     batch_rows: u32,
 }
 
-/// The form of a file.
+/// An input file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Format {
     /// Comma-separated values
     Csv,
-    /// JSON objects: one on each line, or an array of them
+    /// JSON objects, one per line or in an array
     Json,
 }
 
 impl Format {
-    /// What a file's name says.
+    /// Infers the format from a file's name.
     fn of(file: &Path) -> Self {
         let name = file.to_string_lossy().to_lowercase();
         let name = name.strip_suffix(".gz").unwrap_or(&name);
@@ -147,11 +147,11 @@ fn delimiter(text: &str) -> Result<char, String> {
     match (text, chars.next(), chars.next()) {
         ("\\t" | "tab", ..) => Ok('\t'),
         (_, Some(c), None) if c.is_ascii() && !matches!(c, '"' | '\r' | '\n') => Ok(c),
-        _ => Err("one ASCII character, or `tab`".into()),
+        _ => Err("expected one ASCII character, or `tab`".into()),
     }
 }
 
-/// What ends a load before its rows are dealt with.
+/// An error that aborts the command, as opposed to rejecting a row.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
     #[error(transparent)]
@@ -194,7 +194,7 @@ async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
             expand(&args.files)?.into_iter().map(|file| (table.clone(), file)).collect()
         }
     };
-    // All of them first: nothing is loaded if one has no table.
+    // Look up all tables first, so that nothing is loaded if one is missing.
     let mut columns = BTreeMap::new();
     for (table, _) in &files {
         if !columns.contains_key(table) {
@@ -202,10 +202,12 @@ async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
         }
     }
     if (args.from_line > 1 || args.to_line.is_some()) && files.len() > 1 {
-        return Err(Refusal::Wrong("--from-line and --to-line take one file".into()));
+        return Err(Refusal::Wrong("--from-line and --to-line require a single input file".into()));
     }
     if args.rejects.is_some() && files.len() > 1 {
-        return Err(Refusal::Wrong("--rejects takes one file; without it each file has its own".into()));
+        return Err(Refusal::Wrong(
+            "--rejects requires a single input file; omit it to get one reject file per input".into(),
+        ));
     }
     let has_dates = columns.values().flatten().any(dates::has_date);
     let check_dates = has_dates && args.date_order.is_none() && dates::server_reads_month_first(&target).await?;
@@ -216,7 +218,7 @@ async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
         let left = &files[i + 1..];
         if !left.is_empty() && (interrupt.asked.is_cancelled() || !matches!(done, Ok(true))) {
             let names: Vec<String> = left.iter().map(|(_, file)| file.display().to_string()).collect();
-            term::say(format_args!("not begun: {}", names.join(", ")));
+            term::say(format_args!("not started: {}", names.join(", ")));
             return done.map(|_| false);
         }
         if !done? {
@@ -226,7 +228,7 @@ async fn load(args: &LoadArgs) -> Result<bool, Refusal> {
     Ok(true)
 }
 
-/// The files that names and globs stand for, in order.
+/// Expands file names and glob patterns, in order.
 fn expand(patterns: &[String]) -> Result<Vec<PathBuf>, Refusal> {
     let mut files = Vec::new();
     for pattern in patterns {
@@ -265,22 +267,22 @@ async fn table_columns(target: &Target, table: &str) -> Result<Vec<TableColumn>,
         .await?;
     client.close().await;
     if result.rows.is_empty() {
-        return Err(Refusal::Wrong(format!("there is no table {table} in {}", target.database())));
+        return Err(Refusal::Wrong(format!("table {table} does not exist in database {}", target.database())));
     }
     let text = |row: &atoll_cli::client::Row, i| row.get(i).unwrap_or_default().into_owned();
     let column = |r| TableColumn { name: text(r, 0), data_type: text(r, 1), nullable: text(r, 2) != "NO" };
     Ok(result.rows.iter().map(column).collect())
 }
 
-/// Runs what may wait for input, in a thread of its own: that it waits must not keep the program from ending.
+/// Runs work that may block on input in a detached thread, so that it cannot keep the program from exiting.
 fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = Result<T, Refusal>> {
     let (tell, told) = oneshot::channel();
-    // Nobody is left to tell after a second Ctrl-C.
+    // The receiver is gone after a second Ctrl-C.
     std::thread::spawn(move || drop(tell.send(work())));
-    async move { told.await.map_err(|_| Refusal::Wrong("reading failed".into())) }
+    async move { told.await.map_err(|_| Refusal::Wrong("reader thread failed".into())) }
 }
 
-/// Loads one file, and says what came of it; false if it stopped.
+/// Loads one file and reports the result. Returns false if the load stopped early.
 async fn load_file(
     args: &LoadArgs,
     target: &Target,
@@ -302,7 +304,7 @@ async fn load_file(
     });
     let opened = tokio::select! {
         opened = opening => opened?,
-        () = interrupt.asked.cancelled() => Err("stopped before it was read".into()),
+        () = interrupt.asked.cancelled() => Err("interrupted before the file was read".into()),
     };
     let reader = opened.map_err(|reason| Refusal::Wrong(format!("{shown}: {reason}")))?;
     let unit = reader.unit();
@@ -320,7 +322,7 @@ async fn load_file(
         async move { loader.run(receiver, counters, sink).await }
     });
     let reading = apart(move || reader.pump(&sender));
-    let outcome = work.await.map_err(|e| Refusal::Wrong(format!("a loader ended: {e}")))?;
+    let outcome = work.await.map_err(|e| Refusal::Wrong(format!("loader task failed: {e}")))?;
     let ended = tokio::select! {
         biased;
         ended = reading => ended?,
@@ -353,7 +355,7 @@ async fn load_file(
         }
     }
     let rest = if interrupt.now.is_cancelled() {
-        // What was read and not taken is gone. Rows are taken in order.
+        // Rows that were read but not sent are discarded. Batches are sent in order, so resume after the last one.
         Some(outcome.parts.iter().map(|part| part.last + 1).max().unwrap_or(args.from_line))
     } else {
         outcome.resume.or(ended.rest)

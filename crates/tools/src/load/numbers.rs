@@ -5,7 +5,7 @@
 
 use clap::ValueEnum;
 
-/// The largest number of digits that an exponent may expand an integer to. No integer type holds as many.
+/// Maximum number of digits to which an exponent may expand an integer. This exceeds every integer type.
 const MAX_DIGITS: usize = 40;
 /// Spreadsheets shorten numbers with this many digits to a form like `1.23457E+11`.
 const SPREADSHEET_DIGITS: usize = 12;
@@ -50,9 +50,9 @@ impl ThousandsSeparator {
 /// The result of reading a value.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reading {
-    /// The server gets the value as it is, and accepts or rejects it.
+    /// The value is sent unchanged, and the server accepts or rejects it.
     Unchanged,
-    /// The server gets this text instead.
+    /// This text is sent instead.
     Converted(String),
     /// The row must be rejected.
     Invalid,
@@ -90,7 +90,7 @@ impl NumberFormat {
             return Reading::Unchanged;
         }
         let Some(number) = self.parse(text) else {
-            // The server would take the point for a decimal point.
+            // The server would misread the point as a decimal point.
             let is_misleading = self.decimal_char() == ',' && text.contains('.');
             return if is_misleading { Reading::Invalid } else { Reading::Unchanged };
         };
@@ -182,7 +182,7 @@ pub fn json_integer(text: &str) -> Option<String> {
     if text.contains(['.', 'e', 'E']) { NumberFormat::default().parse(text)?.to_integer() } else { None }
 }
 
-/// Returns advice for a rejected number: the flags with which it can be read, and what each would make of it.
+/// Returns a hint for a rejected number: the flags that would accept it, and the value that each would produce.
 pub fn hint(text: &str, integer: bool) -> Option<String> {
     use DecimalSeparator as D;
     use ThousandsSeparator as T;
@@ -230,7 +230,7 @@ impl Number<'_> {
         if self.exponent == 0 { text } else { format!("{text}e{}", self.exponent) }
     }
 
-    /// The number of digits before the decimal point after applying the exponent.
+    /// Returns the number of digits before the decimal point after applying the exponent.
     fn integer_digits(&self) -> usize {
         self.whole.len().saturating_add_signed(self.exponent as isize)
     }

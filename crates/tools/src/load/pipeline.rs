@@ -1,9 +1,10 @@
-//! Copies batches of rows into a table over several connections, and finds the rows that the server refuses.
+//! Copies batches of rows into a table over several connections, and isolates the rows that the server rejects.
 //!
-//! A COPY takes all of its rows or none. A refused batch is split, at the line that the server names or else in the
-//! middle, until each bad row stands alone. Invariant: every row handed in is loaded, handed to the reject sink, or
-//! part of a batch from [`Outcome::resume`] on; nothing is dropped without a word. Memory is bounded by `jobs` batches
-//! in work and as many waiting.
+//! A COPY loads all of its rows or none. A rejected batch is split, at the line that the server reports or else in the
+//! middle, until each bad row is isolated.
+//!
+//! Invariant: every submitted row is loaded, passed to the reject sink, or in a batch at or after [`Outcome::resume`].
+//! No row is dropped silently. Memory is bounded by `jobs` active batches and as many queued ones.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,38 +17,38 @@ use tokio_util::sync::CancellationToken;
 
 use atoll_cli::client::{Client, ClientError, Target};
 
-/// How often a batch that lost a conflict is tried again.
+/// Maximum number of retries for a batch after a transaction conflict.
 const RETRIES: u32 = 8;
-/// The pause before the first retry; it doubles.
+/// The delay before the first retry. It doubles with each attempt.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Rows on their way to the server.
+/// A batch of rows to send to the server.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// The COPY that takes them.
+    /// The COPY statement for the rows.
     pub statement: Arc<str>,
-    /// The rows, as COPY wants them.
+    /// The rows in COPY format.
     pub data: Vec<u8>,
-    /// Where each row ends in `data`.
+    /// The end offset of each row in `data`.
     pub ends: Vec<usize>,
-    /// The line of the source that each row begins on.
+    /// The source line on which each row starts.
     pub lines: Vec<u64>,
-    /// The rows as the source has them, where that differs from `data`; with their ends.
+    /// The original rows and their end offsets, if they differ from `data`.
     pub raw: Option<(Vec<u8>, Vec<usize>)>,
 }
 
 impl Batch {
-    /// The number of rows.
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Whether there are none.
+    /// Returns true if the batch has no rows.
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// Notes that a row, begun on `line`, ends where `data` ends now.
+    /// Marks the current end of `data` as the end of a row that started on `line`.
     pub fn end_row(&mut self, line: u64) {
         self.ends.push(self.data.len());
         self.lines.push(line);
@@ -57,7 +58,7 @@ impl Batch {
         cut(&self.data, &self.ends, rows)
     }
 
-    /// A row as the source has it.
+    /// Returns a row as it appears in the source.
     fn source_row(&self, row: usize) -> &[u8] {
         match &self.raw {
             Some((data, ends)) => cut(data, ends, row..row + 1),
@@ -75,84 +76,84 @@ fn cut<'a>(data: &'a [u8], ends: &[usize], rows: Range<usize>) -> &'a [u8] {
 /// A row that was not loaded.
 #[derive(Debug)]
 pub struct Reject<'a> {
-    /// The line that it begins on.
+    /// The line on which the row starts.
     pub line: u64,
-    /// The SQLSTATE of the refusal.
+    /// The SQLSTATE of the error.
     pub sqlstate: &'a str,
-    /// Why.
+    /// The error message.
     pub reason: &'a str,
-    /// The row as the source has it.
+    /// The row as it appears in the source.
     pub row: &'a [u8],
 }
 
-/// Takes rejected rows.
+/// A callback that receives rejected rows.
 pub type RejectSink = dyn Fn(&Reject<'_>) -> std::io::Result<()> + Send + Sync;
 
-/// Counts, shared with whoever shows progress.
+/// The counters and stop flags of a load, shared with the progress display.
 #[derive(Debug, Default)]
 pub struct Counters {
     /// Rows loaded.
     pub loaded: AtomicU64,
-    /// Rows refused.
+    /// Rows rejected.
     pub rejected: AtomicU64,
-    /// Rows not tried, because too many had been refused.
+    /// Rows not attempted, because too many had been rejected.
     pub untried: AtomicU64,
     /// Set when no more rows should be read.
     pub stop: AtomicBool,
-    /// Cancelled when even rows on their way must not be waited for.
+    /// Cancelled to stop immediately, without waiting for rows in flight.
     pub now: CancellationToken,
 }
 
-/// What became of rows.
+/// The outcome of a range of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// Each is in the table, or was handed to the reject sink.
+    /// Each row was loaded or passed to the reject sink.
     Done,
-    /// Either all of them are in the table, or none is.
+    /// Either all rows were loaded, or none.
     Unknown,
-    /// None is in the table.
+    /// No row was loaded.
     Missing,
 }
 
-/// Rows that follow each other in the source and had the same fate.
+/// A range of consecutive source rows with the same outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// The line of the first one.
+    /// The line on which the first row starts.
     pub first: u64,
-    /// The line that the last one begins on.
+    /// The line on which the last row starts.
     pub last: u64,
-    /// What became of them.
+    /// The outcome of the rows.
     pub fate: Fate,
 }
 
-/// How a load ended.
+/// The result of a load.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// What became of the rows that were tried, in no order.
+    /// The outcomes of the attempted rows, in no particular order.
     pub parts: Vec<Part>,
-    /// The line of the first row that was read but not tried.
+    /// The line of the first row that was read but not attempted.
     pub resume: Option<u64>,
-    /// What stopped the load.
+    /// The error that stopped the load.
     pub failure: Option<LoadError>,
 }
 
-/// Why a load stopped.
+/// An error that stops a load.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The server refused the statement itself, not a row, or the connection was lost before the rows were complete.
+    /// The server rejected the statement rather than a row, or the connection was lost before all rows were sent.
     #[error("{0}")]
     Refused(ClientError),
-    /// The connection was lost, or the server was, while it committed.
+    /// The connection or the server failed during the commit, so the outcome is unknown.
     #[error("{0}")]
     Unknown(ClientError),
-    /// It was not waited for what the server makes of the rows; whether it had been told that they are complete.
-    #[error("stopped at once")]
+    /// The load was stopped without waiting for the server's response.
+    #[error("stopped immediately")]
     Abandoned {
-        /// Whether it had.
+        /// True if the end of the COPY data had been sent, so the rows may have been committed.
         ending: bool,
     },
-    /// The server took another number of rows than it was given.
-    #[error("the server loaded {loaded} of the {sent} rows from line {first} to {last} without an error")]
+    /// The server reported a different number of rows than were sent.
+    #[error("server reported no error but loaded {loaded} of the {sent} rows from line {first} to {last}")]
     Miscounted {
         /// Rows loaded.
         loaded: u64,
@@ -163,19 +164,19 @@ pub enum LoadError {
         /// The last row's line.
         last: u64,
     },
-    /// No connection was made.
+    /// The connection could not be established.
     #[error(transparent)]
     Connect(#[from] ClientError),
-    /// A row was refused where all of them are known to be good.
-    #[error("the server refused {0}")]
+    /// A row was rejected in a load that expects all rows to be valid.
+    #[error("server rejected {0}")]
     RowRefused(String),
-    /// A rejected row could not be kept.
-    #[error("a rejected row cannot be written: {0}")]
+    /// A rejected row could not be written.
+    #[error("could not write rejected row: {0}")]
     Sink(std::io::Error),
 }
 
 impl LoadError {
-    /// What became of the rows that were on their way.
+    /// Returns the outcome of the rows that were in flight.
     fn fate(&self) -> Fate {
         match self {
             Self::Unknown(_) | Self::Abandoned { ending: true } => Fate::Unknown,
@@ -185,19 +186,19 @@ impl LoadError {
     }
 }
 
-/// Where rows go.
+/// The destination and limits of a load.
 #[derive(Clone, Debug)]
 pub struct Loader {
     /// The server.
     pub target: Target,
-    /// Connections used at once.
+    /// Number of parallel connections.
     pub jobs: usize,
-    /// Refused rows that are too many when exceeded.
+    /// Maximum number of rejected rows before the load stops.
     pub max_errors: u64,
 }
 
-/// The rows of a batch that are on their way. Until the server is told that they are complete, a COPY leaves nothing behind,
-/// whatever happens to the connection.
+/// The rows of a batch that are in flight. Until the end of the data is sent, a COPY has no effect, whatever happens to
+/// the connection.
 struct Way {
     rows: Range<usize>,
     ending: bool,
@@ -212,7 +213,7 @@ struct Shared {
 }
 
 impl Loader {
-    /// Loads batches until there are no more, or something stops it.
+    /// Loads batches until the channel is closed or the load is stopped.
     pub async fn run(
         &self,
         batches: mpsc::Receiver<Batch>,
@@ -270,9 +271,9 @@ impl Shared {
         }
     }
 
-    /// The next batch to load. After a stop, notes where the batches begin that are not.
+    /// Returns the next batch to load. After a stop, drains the channel and records where the skipped batches begin.
     async fn next(&self) -> Option<Batch> {
-        // The stop is looked at under the lock, so that what is skipped always comes after what was tried.
+        // Check the stop flag under the lock, so that skipped batches always follow attempted ones.
         let mut batches = self.batches.lock().await;
         let batch = self.receive(&mut batches).await?;
         if !self.counters.stop.load(Ordering::Acquire) {
@@ -285,7 +286,8 @@ impl Shared {
         None
     }
 
-    /// The next batch, unless nothing must be waited for: who reads may wait for input that never comes.
+    /// Receives the next batch. Returns `None` on an immediate stop, because the reader may be blocked on input
+    /// indefinitely.
     async fn receive(&self, batches: &mut mpsc::Receiver<Batch>) -> Option<Batch> {
         tokio::select! {
             batch = batches.recv() => batch,
@@ -309,7 +311,7 @@ impl Shared {
         self.outcome.lock().failure.get_or_insert(error);
     }
 
-    /// Loads a batch from its first row to its last: all before those in `way` are dealt with.
+    /// Loads a batch in row order. All rows before those in `in_flight` have been loaded or rejected.
     async fn load(&self, client: &mut Client, batch: &Batch, way: &mut Way) -> Result<(), LoadError> {
         let mut ranges: Vec<Range<usize>> = Vec::new();
         ranges.push(0..batch.len());
@@ -322,7 +324,7 @@ impl Shared {
                 self.counters.stop.store(true, Ordering::Release);
                 for row in rows {
                     self.counters.untried.fetch_add(1, Ordering::AcqRel);
-                    self.reject(batch, row, "", "not tried: too many rows before it were refused")?;
+                    self.reject(batch, row, "", "not attempted: too many earlier rows were rejected")?;
                 }
                 continue;
             }
@@ -365,7 +367,7 @@ impl Shared {
         (self.rejects)(&reject).map_err(LoadError::Sink)
     }
 
-    /// One COPY of some rows. The inner error is one of a row; the outer ends the load.
+    /// Runs one COPY. The inner error was caused by a row, and the outer one stops the load.
     async fn copy(
         &self,
         client: &mut Client,
@@ -398,22 +400,24 @@ impl Shared {
                 Err(error) => Err(LoadError::Refused(error)),
             };
         }
-        unreachable!("the loop returns or goes on")
+        unreachable!("the retry loop only exits by returning")
     }
 }
 
-/// Conflicts that another attempt may win: serialization failures and deadlocks.
+/// Returns true for conflicts that a retry may resolve: serialization failures and deadlocks.
 fn is_conflict(code: &str) -> bool {
     matches!(code, "40001" | "40P01")
 }
 
-/// Errors after which a transaction may have been committed: its outcome or the connection is lost, or the server is stopped.
+/// Returns true for errors after which the transaction may have committed: an unknown outcome, a lost connection or a
+/// server shutdown.
 fn leaves_doubt(code: &str) -> bool {
     code == "40003" || code.starts_with("08") || code.starts_with("57P0")
 }
 
-/// Errors that the data causes: data exceptions, violated constraints, values too large, and values that are not supported
-/// (NaN as numeric), which are told from statements that are not by the column in their context.
+/// Returns true for errors caused by the data: data exceptions, constraint violations, oversized values and unsupported
+/// values (such as NaN for numeric). An unsupported value differs from an unsupported statement in that its context
+/// names a column.
 fn is_about_a_row(error: &ClientError) -> bool {
     let ClientError::Server(e) = error else {
         return false;
@@ -422,8 +426,8 @@ fn is_about_a_row(error: &ClientError) -> bool {
     e.code.starts_with("22") || e.code.starts_with("23") || e.code == "54000" || (e.code == "0A000" && of_a_column())
 }
 
-/// The row, from 0, that an error names in its context (`COPY t, line 5, column a: ...`). Only a hint: a wrong one
-/// costs a statement.
+/// Returns the 0-based row named in an error's context (`COPY t, line 5, column a: ...`). This is only a hint, and a
+/// wrong one costs an extra statement.
 fn named_row(error: &ClientError) -> Option<usize> {
     let ClientError::Server(error) = error else {
         return None;

@@ -1,4 +1,4 @@
-//! Progress of a load: a bar on a terminal, a line every few seconds elsewhere.
+//! Progress display for a load: a bar on a terminal, and otherwise a line every few seconds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,16 +9,16 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use super::pipeline::Counters;
 use atoll_cli::term;
 
-/// How often a bar moves.
+/// The refresh interval of the bar.
 const TICK: Duration = Duration::from_millis(100);
-/// How often a line is printed where there is no terminal.
+/// The interval between progress lines when there is no terminal.
 const LINE: Duration = Duration::from_secs(5);
 
-/// What a bar follows.
+/// The quantity that a progress bar tracks.
 pub enum Measure {
-    /// Bytes of a file, read so far; its size where it is known.
+    /// Bytes read from a file, and its size if known.
     Bytes(Arc<AtomicU64>, Option<u64>),
-    /// Rows loaded, of a number that is known.
+    /// Rows loaded, out of the given total.
     Rows(u64),
 }
 
@@ -31,7 +31,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Begins to show `counters` under `label`.
+    /// Starts displaying `counters` under `label`.
     pub fn start(label: &str, measure: Measure, counters: Arc<Counters>) -> Self {
         let total = match &measure {
             Measure::Bytes(_, size) => *size,
@@ -70,7 +70,7 @@ impl Progress {
         Self { bar, counters, began, task }
     }
 
-    /// Takes the bar away; what was done, for a last line.
+    /// Removes the bar and returns a summary line.
     pub fn finish(self) -> String {
         self.task.abort();
         self.bar.finish_and_clear();
@@ -81,6 +81,6 @@ impl Progress {
 }
 
 fn rate(rows: u64, elapsed: Duration) -> String {
-    // A whole number is exact enough for people.
+    // Round to a whole number for display.
     term::thousands((rows as f64 / elapsed.as_secs_f64().max(1e-3)) as u64)
 }

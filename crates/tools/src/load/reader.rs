@@ -1,4 +1,4 @@
-//! Reads a file into batches: CSV records and JSON objects are converted to the CSV that COPY takes.
+//! Reads a file into batches, converting CSV records and JSON objects to CSV for COPY.
 
 use std::io;
 use std::path::Path;
@@ -21,7 +21,7 @@ use super::values::{BadRow, ValueRules};
 use super::{Format, LoadArgs};
 use atoll_cli::client::{quote_ident, quote_literal};
 
-/// Bytes of one batch, at most, but for its last row.
+/// The size at which a batch is sent. Its last row may exceed it.
 const BATCH_BYTES: usize = 32 << 20;
 
 /// A file that is being read.
@@ -29,7 +29,7 @@ pub struct Reader {
     args: LoadArgs,
     source: Source,
     converter: Converter,
-    /// The first row of a CSV file, which was read to learn from it.
+    /// The first row of a CSV file, which was read ahead to detect the layout.
     first: Option<(u64, Vec<u8>)>,
     statement: Arc<str>,
     batch: Batch,
@@ -71,23 +71,23 @@ impl Converter {
     }
 }
 
-/// How reading ended.
+/// The result of reading a file.
 #[derive(Debug, Default)]
 pub struct Ended {
-    /// The first line of which nothing was handed on, unless all was.
+    /// The first line that was not sent, or `None` if all were.
     pub rest: Option<u64>,
-    /// What was wrong there.
+    /// The read error at that line.
     pub error: Option<io::Error>,
     /// Warnings about values that were skipped or may have been misread.
     pub warnings: Vec<String>,
 }
 
 impl Reader {
-    /// Opens a file, and finds out how it is written. `read` follows its bytes.
-    /// With `check_dates`, the reader looks for ambiguous dates.
+    /// Opens a file and detects its format. `read` counts the bytes read. With `check_dates`, the reader looks for
+    /// ambiguous dates.
     ///
     /// # Errors
-    /// Why it cannot be read, or not without being told more.
+    /// Fails if the file cannot be read, or needs more flags to be read.
     pub fn open(
         args: LoadArgs,
         columns: Vec<TableColumn>,
@@ -141,12 +141,12 @@ impl Reader {
         Ok(reader)
     }
 
-    /// What is counted: objects where lines are none.
+    /// Returns the unit of positions: objects for multi-line JSON, otherwise lines.
     pub fn unit(&self) -> &'static str {
         if matches!(self.source, Source::JsonObjects(_)) { "object" } else { "line" }
     }
 
-    /// The line that the next record begins on.
+    /// Returns the line on which the next record starts.
     fn line(&self) -> u64 {
         match (&self.first, &self.source) {
             (Some((line, _)), _) => *line,
@@ -155,12 +155,12 @@ impl Reader {
         }
     }
 
-    /// Reads and sends until the end or a stop.
+    /// Reads and sends batches until the file ends or the load is stopped.
     pub fn pump(mut self, sender: &mpsc::Sender<Batch>) -> Ended {
         let mut record = Vec::new();
         loop {
             if self.counters.stop.load(Ordering::Acquire) {
-                // What was read but not sent counts as not read.
+                // Rows that were read but not sent count as unread.
                 let rest = self.batch.lines.first().copied().unwrap_or(self.line());
                 return self.finish(Some(rest), None);
             }
@@ -169,7 +169,7 @@ impl Reader {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    // The rows before are good.
+                    // The rows before the error are valid.
                     self.send(sender);
                     return self.finish(Some(before), Some(error));
                 }
@@ -191,7 +191,7 @@ impl Reader {
         Ended { rest, error, warnings }
     }
 
-    /// Reads one record; false at the end.
+    /// Reads one record. Returns false at the end of the input.
     fn step(&mut self, record: &mut Vec<u8>) -> io::Result<bool> {
         record.clear();
         let line = match self.first.take() {
@@ -266,7 +266,7 @@ impl Reader {
     }
 }
 
-/// Reads what a CSV file begins with: its header, and the first row, which is left in `first`.
+/// Reads a CSV file's header and first row, and returns its layout. The row is stored in `first`.
 fn begin(
     args: &LoadArgs,
     columns: &[TableColumn],
@@ -305,7 +305,7 @@ fn begin(
     };
     let header_text = header.as_ref().map(|(_, record)| record.as_slice());
     let layout = Layout::new(header_text, columns, &given);
-    // With --ignore-extra, a title such as `Name,Sales report` would pass for a header.
+    // With --ignore-extra, a title such as `Name,Sales report` could be mistaken for a header.
     if (layout.is_err() || args.ignore_extra)
         && args.columns.is_empty()
         && let Some((line, text)) = &header
@@ -321,12 +321,10 @@ fn begin(
     *first = next(&|record: &[u8]| layout.row(record).is_some())?;
     if let Some((_, row)) = first {
         let is_told = delimiter.is_some() || (header.is_some() && args.columns.is_empty());
-        // Where bad rows are allowed, this may be one.
+        // If rejected rows are allowed, this may just be a bad row.
         if let Some(other) = layout.doubt(row).filter(|_| !is_told && args.max_errors == 0) {
             let n = layout.loaded.len();
-            return Err(format!(
-                "the first row has no comma, and {n} columns are expected: is --delimiter '{other}' missing?"
-            ));
+            return Err(format!("the first row has no comma, but {n} columns are expected; try --delimiter '{other}'"));
         }
         layout.learn(row);
     }

@@ -1,13 +1,13 @@
-//! Cuts text into lines, or into CSV records, which may span lines.
+//! Splits text into lines, or into CSV records, which may span lines.
 //!
-//! Invariant: a record is returned byte for byte, except for its line end, so that a rejected row can be written as
-//! it was.
+//! Invariant: a record is returned byte for byte, except for its line ending, so that a rejected row can be written
+//! unchanged.
 
 use std::io::{self, BufRead, Read};
 
 use memchr::{memchr_iter, memchr2};
 
-/// The longest record; a quote that is never closed would otherwise swallow the file.
+/// Maximum size of a record. Without a limit, an unclosed quote would consume the whole file.
 pub const MAX_RECORD: usize = 64 << 20;
 
 /// Splits a CSV row as COPY does: a quote anywhere in a field starts or ends a quoted part. Fields keep their quotes.
@@ -19,16 +19,17 @@ pub fn split_fields(row: &[u8], delimiter: u8) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Lines, or CSV records, which may span lines.
+/// A reader of lines, or of CSV records, which may span lines.
 pub struct Records<R> {
     input: R,
     quote: Option<u8>,
-    /// The line that the next record begins on.
+    /// The line on which the next record starts.
     pub line: u64,
 }
 
 impl<R: BufRead> Records<R> {
-    /// Reads records whose fields may be quoted with `quote`; without it, plain lines.
+    /// Creates a reader of records whose fields may be quoted with `quote`. Without a quote character, it reads plain
+    /// lines.
     pub fn new(input: R, quote: Option<u8>) -> Self {
         Self { input, quote, line: 1 }
     }
@@ -42,9 +43,9 @@ impl<R: BufRead> Records<R> {
         Ok(())
     }
 
-    /// Appends the next record to `out`, ended by one newline; the line that it begins on, or `None` at the end.
+    /// Appends the next record and one newline to `out`. Returns its starting line, or `None` at the end.
     pub fn next(&mut self, out: &mut Vec<u8>) -> io::Result<Option<u64>> {
-        // Most records lie in the buffer as a whole, and have no quotes.
+        // Fast path: most records are entirely in the buffer and have no quotes.
         let buffer = self.input.fill_buf()?;
         if let Some(end) = memchr2(b'\n', self.quote.unwrap_or(b'\n'), buffer).filter(|at| buffer[*at] == b'\n') {
             let length = buffer[..end].iter().rposition(|b| *b != b'\r').map_or(0, |last| last + 1);
@@ -58,7 +59,7 @@ impl<R: BufRead> Records<R> {
         let mut quotes = 0;
         loop {
             let from = out.len();
-            // `take` bounds what a file without newlines can make us hold.
+            // `take` bounds memory use for a file without newlines.
             let limit = (MAX_RECORD - (from - start)) as u64;
             let n = self.input.by_ref().take(limit).read_until(b'\n', out)?;
             let ended = out.ends_with(b"\n");
@@ -68,7 +69,7 @@ impl<R: BufRead> Records<R> {
             self.line += u64::from(n > 0);
             if n == 0 && out.len() - start >= MAX_RECORD {
                 let reason = format!(
-                    "the record that begins on line {line} is longer than {} MiB; is a quote not closed?",
+                    "the record that starts on line {line} is longer than {} MiB; check for an unclosed quote",
                     MAX_RECORD >> 20
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
@@ -93,7 +94,7 @@ mod tests {
 
     fn records(text: &str, quote: Option<u8>) -> Vec<(u64, String)> {
         let whole = cut(text, quote, usize::from(u16::MAX));
-        assert_eq!(cut(text, quote, 2), whole, "it does not matter what is in the buffer");
+        assert_eq!(cut(text, quote, 2), whole, "the result should not depend on the buffer size");
         whole
     }
 
@@ -102,7 +103,7 @@ mod tests {
         let (mut reader, mut found) = (Records::new(input, quote), Vec::new());
         loop {
             let mut record = Vec::new();
-            match reader.next(&mut record).expect("text can be read") {
+            match reader.next(&mut record).expect("reading from memory should succeed") {
                 Some(line) => found.push((line, String::from_utf8(record).expect("UTF-8"))),
                 None => return found,
             }

@@ -1,7 +1,7 @@
-//! The reject file: CSV with the line, the SQLSTATE, the reason and the row of everything that was not loaded.
+//! The reject file: a CSV file with the line, SQLSTATE, reason and content of each row that was not loaded.
 //!
-//! Created with the first reject, so that a clean load leaves none; one that an earlier load left is replaced then, unless this
-//! one continues it.
+//! The file is created on the first rejected row, so a clean load leaves none. An existing file is then replaced,
+//! unless this load resumes an earlier one.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -16,25 +16,25 @@ use super::values;
 /// Collects rejected rows of one file.
 pub struct RejectFile {
     path: PathBuf,
-    /// Whether what an earlier load wrote is kept.
+    /// True if an existing file is appended to.
     append: bool,
     writer: Mutex<Option<csv::Writer<File>>>,
-    /// The first reject, for people: where and why.
+    /// The line and reason of the first rejected row, for display.
     first: OnceLock<String>,
 }
 
 impl RejectFile {
-    /// Nothing is written before the first reject.
+    /// Creates the collector. Nothing is written until a row is rejected.
     pub fn new(path: PathBuf, append: bool) -> Self {
         Self { path, append, writer: Mutex::new(None), first: OnceLock::new() }
     }
 
-    /// Where the rows go.
+    /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where the first reject was, and why.
+    /// Returns the line and reason of the first rejected row.
     pub fn first(&self) -> Option<&str> {
         self.first.get().map(String::as_str)
     }
@@ -50,7 +50,7 @@ impl RejectFile {
         Ok(writer)
     }
 
-    /// Adds a row. Its reason ends with a hint if a flag would load it.
+    /// Writes a rejected row. The reason includes a hint if a flag would make the row load.
     pub fn write(&self, reject: &Reject<'_>) -> io::Result<()> {
         let mut writer = self.writer.lock();
         let writer = match &mut *writer {
@@ -68,7 +68,7 @@ impl RejectFile {
             .map_err(io::Error::other)
     }
 
-    /// Makes sure that the rows are in the file.
+    /// Flushes the file.
     pub fn close(&self) -> io::Result<()> {
         match &mut *self.writer.lock() {
             Some(writer) => writer.flush(),

@@ -1,4 +1,4 @@
-//! Loads into a private PostgreSQL: whatever is wrong with the rows, each is loaded or rejected, and none twice.
+//! Tests that load into a private PostgreSQL server. Each row must be either loaded or rejected, exactly once.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -22,7 +22,7 @@ struct World {
 
 impl World {
     async fn start() -> Self {
-        let server = Server::postgres(None, &[]).await.expect("PostgreSQL starts; scripts/test installs it");
+        let server = Server::postgres(None, &[]).await.expect("PostgreSQL should start; scripts/test installs it");
         let directory = tempfile::tempdir().expect("a temporary directory");
         let world = Self { server, directory };
         world.query("CREATE TABLE t (id int PRIMARY KEY, name text NOT NULL, v numeric CHECK (v >= 0))").await;
@@ -30,8 +30,8 @@ impl World {
     }
 
     async fn query(&self, sql: &str) -> Vec<String> {
-        let mut client = self.server.target.connect().await.expect("the server answers");
-        let result = client.query(sql).await.expect("the statement is right");
+        let mut client = self.server.target.connect().await.expect("the server should accept connections");
+        let result = client.query(sql).await.expect("the statement should succeed");
         result.rows.iter().map(|r| r.get(0).unwrap_or_default().into_owned()).collect()
     }
 
@@ -48,11 +48,12 @@ impl World {
 
     async fn load(&self, arguments: &[&str]) -> bool {
         let url = format!("postgres://atoll@{}/{}", self.server.target.address(), self.server.database());
-        let cli = Cli::try_parse_from(["load", "t", "--url", &url].iter().chain(arguments)).expect("flags are right");
-        load(&cli.load).await.expect("the load begins")
+        let cli = Cli::try_parse_from(["load", "t", "--url", &url].iter().chain(arguments))
+            .expect("the flags should be valid");
+        load(&cli.load).await.expect("the load should start")
     }
 
-    /// Line, SQLSTATE and row of each reject.
+    /// Returns the line, SQLSTATE and content of each rejected row.
     fn rejects(&self, file: &str) -> Vec<(u64, String, String)> {
         let Ok(mut reader) = csv::Reader::from_path(format!("{file}.rej")) else {
             return Vec::new();
@@ -70,7 +71,7 @@ async fn every_row_is_loaded_or_rejected() {
         let (mut text, mut good, mut bad) = ("v,id,name\n".to_owned(), BTreeSet::new(), Vec::new());
         for id in 0..1000u64 {
             let line = id + 2;
-            // A small hash decides what is wrong, so that bad rows come alone and in runs.
+            // A hash chooses the defect, so that bad rows occur both alone and in runs.
             let kind = (id / 3).wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_mul(seed) >> 57;
             let row = match kind {
                 0 => (format!("x,{id},n"), "22P02"),
@@ -110,18 +111,18 @@ async fn a_load_that_stops_can_go_on_where_it_says() {
     let file = world.write("rows.csv", &text);
     assert!(!world.load(&["--batch-rows", "100", "--jobs", "2", &file]).await);
     let (loaded, rejects) = (world.ids().await, world.rejects(&file));
-    // Line 2 is row 0. What is neither loaded nor rejected is one piece at the end of the file.
+    // Line 2 is row 0. The rows that are neither loaded nor rejected form one range at the end of the file.
     let dealt: BTreeSet<u64> = loaded.iter().map(|id| id + 2).chain(rejects.iter().map(|r| r.0)).collect();
-    assert_eq!(dealt.len(), loaded.len() + rejects.len(), "no row is in both");
-    let next = dealt.last().expect("something was read") + 1;
-    assert!(dealt.iter().copied().eq(2..next), "no row is left out");
+    assert_eq!(dealt.len(), loaded.len() + rejects.len(), "no row should be both loaded and rejected");
+    let next = dealt.last().expect("at least one row should be processed") + 1;
+    assert!(dealt.iter().copied().eq(2..next), "no row should be skipped");
     assert!(rejects.iter().any(|(line, code, _)| (*line, code.as_str()) == (1236, "22P02")));
     let rest = next.to_string();
     assert!(world.load(&["--from-line", &rest, &file]).await);
     assert_eq!(world.ids().await.len() + rejects.len(), 5000);
 }
 
-/// The server stops taking rows for a reason that is none of theirs: what is missing is named, and can be loaded.
+/// If the server fails for a reason unrelated to the rows, the missing rows are reported and can be loaded later.
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_that_a_refused_statement_leaves_out_are_known() {
     let world = World::start().await;
@@ -139,7 +140,7 @@ async fn rows_that_a_refused_statement_leaves_out_are_known() {
     let rows: String = (2..=60).map(|id| format!("{id},\"n\nn\"\n\n")).collect();
     let file = world.write("rows.csv", &format!("id,name\n{rows}"));
     assert!(!world.load(&["--batch-rows", "10", "--jobs", "1", &file]).await);
-    // Each row takes three lines from line 2; the fourth batch begins with the row 32.
+    // Each row takes three lines, starting at line 2. The fourth batch starts with row 32.
     assert_eq!(world.ids().await, (2..32).collect());
     world.query("DROP TRIGGER full_disk ON t").await;
     let from = (2 + 3 * 30).to_string();
@@ -173,13 +174,13 @@ async fn a_connection_that_breaks_is_reported_as_unknown() {
     let target = world.server.target.clone();
     let (sender, receiver) = mpsc::channel(1);
     let counters = Arc::new(Counters::default());
-    let sink: Arc<RejectSink> = Arc::new(|r: &Reject<'_>| panic!("no row is bad, not even {r:?}"));
+    let sink: Arc<RejectSink> = Arc::new(|r: &Reject<'_>| panic!("unexpected rejected row: {r:?}"));
     let loader = Loader { target: target.clone(), jobs: 1, max_errors: 0 };
     let running = tokio::spawn({
         let counters = counters.clone();
         async move { loader.run(receiver, counters, sink).await }
     });
-    // The server hangs up in the middle of a COPY: a trigger of ours ends the session.
+    // A trigger terminates the session in the middle of a COPY.
     world
         .query(
             "CREATE FUNCTION hang_up() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \

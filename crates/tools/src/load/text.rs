@@ -1,7 +1,7 @@
-//! Opens files as people save them: what comes out is UTF-8, whose lines end with a line feed, or a carriage return and one.
+//! Opens input files and normalizes them to UTF-8 with LF or CRLF line endings.
 //!
-//! Invariant: what a file is gets decided by its first [`HEAD`] bytes and `--encoding`, never by its name. A plain
-//! UTF-8 file passes as it is.
+//! Invariant: a file's compression and encoding are determined by its first [`HEAD`] bytes and `--encoding`, never by
+//! its name. A plain UTF-8 file is passed through unchanged.
 
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read};
@@ -14,25 +14,25 @@ use flate2::read::MultiGzDecoder;
 
 use super::encoding::{Transcoder, check_plausible, detect};
 
-/// Bytes by which a file is judged.
+/// Number of leading bytes used to detect a file's format.
 const HEAD: usize = 64 << 10;
-/// Bytes read at once.
+/// The size of the read buffer.
 const BUFFER: usize = 256 << 10;
 
 type Input = Box<dyn Read + Send>;
-/// Text that is read.
+/// A buffered reader of normalized text.
 pub type Buffered = BufReader<Input>;
 
 /// The text of a file.
 pub struct Text {
-    /// All of it.
+    /// A reader over the whole text.
     pub input: Buffered,
-    /// Its beginning, which is still in `input`.
+    /// A copy of the start of the text, which is still unread in `input`.
     pub head: Vec<u8>,
 }
 
-/// Opens a file, or standard input for `-`. `count` follows the bytes of the file.
-/// `encoding` applies unless the file's first bytes show its encoding.
+/// Opens a file, or standard input for `-`. `count` counts the raw bytes read. `encoding` applies unless the file's
+/// first bytes identify another.
 pub fn open(path: &Path, encoding: Option<&'static Encoding>, count: Arc<AtomicU64>) -> io::Result<Text> {
     let file: Input = if path.as_os_str() == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
     let (head, file) = peek(Counted { inner: file, count })?;
@@ -44,7 +44,7 @@ pub fn open(path: &Path, encoding: Option<&'static Encoding>, count: Arc<AtomicU
     read(if gzip { Box::new(MultiGzDecoder::new(BufReader::with_capacity(BUFFER, file))) } else { file }, encoding)
 }
 
-/// Text of any form that [`open`] takes.
+/// Normalizes the encoding and line endings of an uncompressed input.
 fn read(bytes: Input, encoding: Option<&'static Encoding>) -> io::Result<Text> {
     let (head, bytes) = peek(bytes)?;
     // UTF-8 needs no decoder: a malformed sequence rejects only its row.
@@ -67,14 +67,14 @@ fn read(bytes: Input, encoding: Option<&'static Encoding>) -> io::Result<Text> {
     Ok(Text { input: BufReader::with_capacity(BUFFER, text), head })
 }
 
-/// The beginning of an input, and the whole of it.
+/// Returns the start of an input, and a reader over all of it.
 fn peek(mut input: impl Read + Send + 'static) -> io::Result<(Vec<u8>, Input)> {
     let mut head = Vec::new();
     input.by_ref().take(HEAD as u64).read_to_end(&mut head)?;
     Ok((head.clone(), Box::new(Cursor::new(head).chain(input))))
 }
 
-/// Whether lines end as on old Macs: there are carriage returns outside of quotes, and no line feed is.
+/// Returns true for classic Mac line endings: there are unquoted carriage returns, but no unquoted line feeds.
 fn ends_lines_with_cr(head: &[u8]) -> bool {
     let (mut quoted, mut found) = (false, false);
     for byte in head {
@@ -102,7 +102,7 @@ impl<R: Read> Read for Counted<R> {
     }
 }
 
-/// Turns carriage returns into line feeds, also with a line feed behind them.
+/// Converts CR and CRLF to LF.
 struct CarriageReturns<R> {
     inner: R,
     after_one: bool,
@@ -121,7 +121,7 @@ impl<R: Read> Read for CarriageReturns<R> {
                 }
                 self.after_one = byte == b'\r';
             }
-            // Nothing kept of something read is not the end.
+            // Returning 0 would signal the end of the input, so read again if all bytes were dropped.
             if kept > 0 || read == 0 {
                 return Ok(kept);
             }
@@ -134,21 +134,21 @@ mod tests {
     use super::*;
 
     fn text(bytes: &[u8]) -> String {
-        let mut text = read(Box::new(Cursor::new(bytes.to_vec())), None).expect("it can be read");
+        let mut text = read(Box::new(Cursor::new(bytes.to_vec())), None).expect("the text should be readable");
         let mut all = String::new();
         text.input.read_to_string(&mut all).expect("UTF-8");
-        assert!(all.as_bytes().starts_with(&text.head), "the head is the beginning: {all:?}");
+        assert!(all.as_bytes().starts_with(&text.head), "the head should be a prefix of the text: {all:?}");
         all
     }
 
     #[test]
     fn every_form_gives_the_same_text() {
-        // Long enough to go beyond the head and any buffer, with characters of one to four bytes.
+        // Longer than the head and all buffers, with characters of one to four bytes.
         let clean = "id,name\n1,Zoë €😀\n".repeat(30_000);
         let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
         for order in [u16::to_le_bytes, u16::to_be_bytes] {
             assert!(text(&utf16(&clean, order)) == clean, "without a byte order mark");
-            assert!(text(&utf16(&format!("\u{feff}{clean}"), order)) == clean, "with one");
+            assert!(text(&utf16(&format!("\u{feff}{clean}"), order)) == clean, "with a byte order mark");
             assert!(text(&utf16(&clean.replace('\n', "\r"), order)) == clean, "old Mac");
         }
         assert!(text(clean.as_bytes()) == clean);
@@ -171,7 +171,7 @@ mod tests {
             assert_eq!(text(unchanged.as_bytes()), unchanged);
         }
         assert_eq!(text(b"a,\"b\nc\"\rd,e\r"), "a,\"b\nc\"\nd,e\n");
-        // A file of the other kind may have been appended.
+        // A file with other line endings may have been appended.
         let long = "a\r".repeat(HEAD);
         assert!(text(format!("{long}b\r\nc\nd").as_bytes()) == format!("{}b\nc\nd", "a\n".repeat(HEAD)));
     }

@@ -41,7 +41,7 @@ pub enum Kind {
     Json,
     /// Other types that accept none of the placeholders.
     Typed,
-    /// Text, and every type that is not known here.
+    /// Text, and all unrecognized types.
     Text,
 }
 
@@ -59,7 +59,7 @@ impl Kind {
     }
 }
 
-/// What to send instead of a value.
+/// A replacement for a value.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Replacement {
     /// NULL.
@@ -107,9 +107,9 @@ fn is_placeholder(text: &str) -> bool {
     PLACEHOLDERS.iter().any(|placeholder| placeholder.eq_ignore_ascii_case(text))
 }
 
-/// Returns the flag that would load a row that was rejected with this message.
+/// Returns a hint about the flag that would load a row rejected with this message.
 ///
-/// Working from the message keeps this analysis off the path of good rows.
+/// The hint is derived from the message, so that valid rows pay nothing for it.
 pub fn hint(reason: &str) -> Option<String> {
     if reason.starts_with("invalid byte sequence") && !reason.ends_with("0x00") {
         return Some(encoding::HINT.into());

@@ -1,4 +1,4 @@
-//! `\copy`: COPY between the server and a file on this machine.
+//! `\copy`: COPY between the server and a local file.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -8,10 +8,10 @@ use super::run::{Shell, next_or_cancel};
 use atoll_cli::client::Event;
 use atoll_server::text_file;
 
-/// Bytes read from the file at once.
+/// Number of bytes read from the file at a time.
 const CHUNK: usize = 256 << 10;
 
-/// A `\copy` command, taken apart: the COPY to send, and the file.
+/// A parsed `\copy` command: the COPY statement to send, and the file.
 #[derive(Debug, PartialEq, Eq)]
 struct Command {
     sql: String,
@@ -19,7 +19,7 @@ struct Command {
     from: bool,
 }
 
-/// Finds `from FILE` or `to FILE` outside of parentheses and quotes, and puts STDIN or STDOUT in its place.
+/// Finds `from FILE` or `to FILE` outside parentheses and quotes, and replaces the file with STDIN or STDOUT.
 fn parse(text: &str) -> Option<Command> {
     let (mut depth, mut quoted) = (0usize, None);
     let bytes = text.as_bytes();
@@ -54,10 +54,10 @@ fn parse(text: &str) -> Option<Command> {
 }
 
 impl Shell {
-    /// Runs `\copy` with what follows it; false if it failed.
+    /// Runs `\copy` with the given arguments. Returns false if it failed.
     pub async fn copy(&mut self, text: &str) -> Result<bool, ShellError> {
         let Some(command) = parse(text.trim_end_matches(';')) else {
-            self.complain("\\copy: write \\copy TABLE from 'FILE' [OPTIONS] or \\copy TABLE to 'FILE' [OPTIONS]");
+            self.complain("\\copy: expected \\copy TABLE from 'FILE' [OPTIONS] or \\copy TABLE to 'FILE' [OPTIONS]");
             return Ok(false);
         };
         let opened = if command.from { File::open(&command.path) } else { File::create(&command.path) };

@@ -1,4 +1,4 @@
-//! The interactive side of the shell: prompts, history, and completion of keywords, tables and columns.
+//! The interactive shell: prompts, history, and completion of keywords, tables and columns.
 
 use std::io::{self, BufRead};
 use std::path::PathBuf;
@@ -16,9 +16,9 @@ use super::split::{Piece, Splitter};
 use super::{End, ShellError};
 use atoll_cli::term;
 
-/// Lines of history kept.
+/// Maximum number of history entries.
 const HISTORY: usize = 10_000;
-/// Names of tables and columns fetched for completion.
+/// Maximum number of table and column names fetched for completion.
 const MAX_NAMES: usize = 20_000;
 
 const KEYWORDS: &str = "ALTER ANALYZE AND AS ASC BEGIN BETWEEN BY CASE CAST COMMIT COPY COUNT CREATE CROSS DATE DEFAULT \
@@ -29,11 +29,11 @@ const KEYWORDS: &str = "ALTER ANALYZE AND AS ASC BEGIN BETWEEN BY CASE CAST COMM
 
 const META: &str = "\\? \\copy \\d \\di \\dt \\dv \\i \\l \\q \\timing \\x";
 
-/// Knows the words that can be completed.
+/// The completion helper.
 #[derive(Default)]
 struct Words {
     names: Vec<String>,
-    /// Rows are typed, in which a tab is a tab.
+    /// True while COPY rows are being typed, when Tab inserts a tab character.
     rows: bool,
 }
 
@@ -88,13 +88,13 @@ pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<End, ShellError>
     editor.set_helper(Some(Words::default()));
     let history = history_file();
     if let Some(path) = &history {
-        // The first start has no history yet.
+        // There is no history file on first use.
         let _ = editor.load_history(path);
     }
     if !quiet {
         let version = shell.client.parameter("server_version").unwrap_or("unknown");
         term::say(format_args!(
-            "atoll {} at {}, server {version}. \\? for help, \\q to leave.",
+            "atoll {} at {}, server {version}. Type \\? for help, \\q to quit.",
             env!("CARGO_PKG_VERSION"),
             shell.target.address(),
         ));
@@ -129,7 +129,7 @@ pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<End, ShellError>
         typed.push_str(&line);
         let pieces = splitter.push(&line);
         if splitter.is_empty() {
-            // A statement of several lines is one entry, so that it comes back whole.
+            // Store a multi-line statement as one entry, so that it is recalled as a whole.
             let _ = editor.add_history_entry(std::mem::take(&mut typed).trim());
         }
         for piece in pieces {
@@ -152,13 +152,13 @@ pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<End, ShellError>
             let _ = std::fs::create_dir_all(dir);
         }
         if let Err(error) = editor.save_history(path) {
-            term::fail(format_args!("history was not saved to {}: {error}", path.display()));
+            term::fail(format_args!("could not save history to {}: {error}", path.display()));
         }
     }
     Ok(End::Done)
 }
 
-/// Where history is kept: `ATOLL_HISTORY`, or the place that XDG gives it.
+/// Returns the path of the history file: `ATOLL_HISTORY`, or the XDG state directory.
 fn history_file() -> Option<PathBuf> {
     let under = |variable: &str, rest: &str| {
         std::env::var_os(variable).filter(|v| !v.is_empty()).map(|v| PathBuf::from(v).join(rest))
@@ -169,7 +169,7 @@ fn history_file() -> Option<PathBuf> {
         .or_else(|| under("HOME", ".local/state/atoll/history"))
 }
 
-/// The names of tables and columns. A server that does not tell costs completion, nothing else.
+/// Fetches the table and column names for completion. A server error only disables their completion.
 async fn names(shell: &mut Shell) -> Result<Vec<String>, ShellError> {
     let sql = format!(
         "SELECT table_name, column_name FROM information_schema.columns \
@@ -185,7 +185,7 @@ async fn names(shell: &mut Shell) -> Result<Vec<String>, ShellError> {
     Ok(names)
 }
 
-/// The rows of a `COPY ... FROM STDIN` that is typed, line by line, until `\.` or Ctrl-D.
+/// Reads the rows of an interactive `COPY ... FROM STDIN` line by line, until `\.` or Ctrl-D.
 struct TypedRows<'a> {
     editor: &'a mut Editor<Words, FileHistory>,
     line: Vec<u8>,

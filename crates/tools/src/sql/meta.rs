@@ -1,4 +1,4 @@
-//! Backslash commands. Their questions are plain catalog queries, so they work on any PostgreSQL-compatible server.
+//! Backslash commands. They use plain catalog queries, so they work with any PostgreSQL-compatible server.
 
 use std::io::{self, Write};
 
@@ -8,23 +8,23 @@ use super::{ShellError, script};
 use atoll_cli::client::{ClientError, quote_literal};
 
 const HELP: &str = "\
-\\?              this list
-\\q              leave
+\\?              show this list
+\\q              quit
 \\d              tables, views and indexes
 \\d NAME         columns, indexes and constraints of a table
 \\dt \\dv \\di     tables; views; indexes
 \\l              databases
 \\i FILE         run a script
-\\copy ...       COPY between the server and a file here: \\copy t from 'f.csv' csv header
-\\timing         print how long statements take, or stop it
-\\x              print each field on a line of its own, or stop it
+\\copy ...       COPY between the server and a local file: \\copy t from 'f.csv' csv header
+\\timing         toggle timing of statements
+\\x              toggle expanded output (one field per line)
 Statements end with a semicolon and may span lines. Ctrl-C cancels, Tab completes.";
 
 const USER_SCHEMAS: &str =
     "n.nspname NOT IN ('pg_catalog', 'information_schema', 'atoll') AND n.nspname NOT LIKE 'pg_toast%'";
 
 impl Shell {
-    /// Runs a backslash command; false if it failed.
+    /// Runs a backslash command. Returns false if it failed.
     pub async fn meta(&mut self, command: &str) -> Result<bool, ShellError> {
         let (name, rest) = command.split_once(char::is_whitespace).unwrap_or((command, ""));
         let argument = rest.trim().trim_end_matches(';').trim();
@@ -154,7 +154,7 @@ impl Shell {
         Ok(true)
     }
 
-    /// Prints a section of `\d NAME`; a server that cannot answer its question leaves the section out.
+    /// Prints a section of `\d NAME`. The section is omitted if the server rejects its query.
     async fn list(
         &mut self,
         title: &str,
@@ -193,7 +193,7 @@ impl Shell {
         }
     }
 
-    /// Prints a catalog result in the shell's form, under a centred title where that is a table.
+    /// Prints a catalog result in the shell's format, with a centered title in aligned format.
     fn print_table(&mut self, title: &str, result: &atoll_cli::client::QueryResult) -> io::Result<()> {
         let aligned = self.style.format == Format::Aligned;
         let style = Style { expanded: false, tuples_only: false, ..self.style.clone() };
@@ -214,7 +214,7 @@ impl Shell {
     }
 }
 
-/// An identifier as the server keeps it.
+/// Normalizes an identifier as the server does.
 fn unquote(name: &str) -> String {
     match name.strip_prefix('"').and_then(|n| n.strip_suffix('"')) {
         Some(inner) => inner.replace("\"\"", "\""),
@@ -222,7 +222,7 @@ fn unquote(name: &str) -> String {
     }
 }
 
-/// A condition for psql's patterns: `*` is anything, `?` is one character.
+/// Converts a psql pattern to a condition. `*` matches any text, and `?` one character.
 fn matching(pattern: &str) -> String {
     if pattern.is_empty() {
         return String::new();

@@ -1,7 +1,8 @@
-//! `atoll sql`: a shell that speaks the PostgreSQL protocol to any server.
+//! `atoll sql`: a shell for any server that speaks the PostgreSQL protocol.
 //!
-//! Results go to standard output, everything else to standard error, so that output can be piped. Exit codes are
-//! psql's: 0 done, 1 a failure of the shell itself (or of `-c`), 2 no connection, 3 a statement of a script failed.
+//! Results go to standard output and everything else to standard error, so that output can be piped. The exit codes are
+//! those of psql: 0 success, 1 a failure of the shell or of `-c`, 2 a connection error, 3 a failed statement in a
+//! script.
 
 mod copy;
 mod editor;
@@ -24,46 +25,46 @@ use run::Shell;
 pub use run::next_or_cancel;
 pub use split::{Piece, Splitter};
 
-/// The server that is asked when no other is named.
+/// The default server.
 pub const DEFAULT_URL: &str = "postgres://atoll@127.0.0.1:5433/atoll";
 
-/// Flags of the shell.
+/// Arguments of `atoll sql`.
 #[derive(Args, Debug)]
 pub struct SqlArgs {
-    /// The server: a URL or key=value pairs, as psql takes them
+    /// The server, as a URL or key=value pairs like in psql
     #[arg(env = "ATOLL_URL", default_value = DEFAULT_URL, hide_env_values = true)]
     url: String,
-    /// Run this and exit (repeatable); several statements in one are one transaction
+    /// Run this SQL and exit (repeatable); several statements in one argument form one transaction
     #[arg(short = 'c', long, value_name = "SQL")]
     command: Vec<String>,
     /// Run this script and exit (repeatable; `-` is standard input)
     #[arg(short, long, value_name = "FILE")]
     file: Vec<PathBuf>,
-    /// The form of results
+    /// The output format
     #[arg(long, value_enum, default_value_t = Format::Aligned)]
     format: Format,
-    /// Print each field on a line of its own
+    /// Print each field on its own line
     #[arg(short = 'x', long)]
     expanded: bool,
-    /// Print rows alone, without header and count
+    /// Print only rows, without header and row count
     #[arg(short, long)]
     tuples_only: bool,
-    /// What stands for NULL
+    /// The text to print for NULL
     #[arg(long, value_name = "TEXT", default_value = "")]
     null: String,
     /// Print how long each statement took
     #[arg(long)]
     timing: bool,
-    /// Print results alone, without command tags and greetings
+    /// Print only results, without command tags or the welcome message
     #[arg(short, long)]
     quiet: bool,
-    /// Go on after a statement of a script that failed
+    /// Continue a script after a statement fails
     #[arg(long)]
     keep_going: bool,
 }
 
 impl SqlArgs {
-    /// Runs these statements at a server, one after the other.
+    /// Creates arguments that run the given statements on a server in order.
     pub fn of(url: String, command: Vec<String>, format: Format) -> Self {
         SqlArgs {
             url,
@@ -80,7 +81,7 @@ impl SqlArgs {
     }
 }
 
-/// How the shell ended.
+/// The exit status of the shell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Done,
@@ -100,10 +101,10 @@ impl From<End> for ExitCode {
     }
 }
 
-/// What ends the shell early.
+/// An error that terminates the shell.
 #[derive(Debug, thiserror::Error)]
 enum ShellError {
-    /// The connection, not a statement.
+    /// A connection error, as opposed to a statement error.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// Standard output is closed, or a file cannot be read.
@@ -136,7 +137,7 @@ pub async fn run(args: SqlArgs) -> ExitCode {
     match ended {
         Ok(end) if flushed.is_ok() => end.into(),
         Ok(_) => End::Failed.into(),
-        // The reader of a pipe has seen enough: no error.
+        // The reader has closed the pipe, which is not an error.
         Err(ShellError::Io(e)) if e.kind() == io::ErrorKind::BrokenPipe => End::Done.into(),
         Err(ShellError::Io(e)) => {
             term::fail(e);
@@ -189,7 +190,8 @@ async fn batch(shell: &mut Shell, args: &SqlArgs) -> Result<End, ShellError> {
     Ok(end)
 }
 
-/// Runs the statements of `input`; false if one failed. Rows of `COPY ... FROM STDIN` follow it in the script, up to `\.`.
+/// Runs the statements in `input`. Returns false if one failed. The rows of `COPY ... FROM STDIN` follow the statement
+/// in the script, up to `\.`.
 async fn script(shell: &mut Shell, input: impl BufRead) -> Result<bool, ShellError> {
     let mut input = text_file::reader(input).map_err(|error| shell.input_error(&error))?;
     let (mut splitter, mut bytes, mut all_well) = (Splitter::default(), Vec::new(), true);

@@ -1,7 +1,7 @@
-//! Prints results: aligned as psql does, or as CSV, JSON or unaligned text.
+//! Prints results: aligned as in psql, or as CSV, JSON or unaligned text.
 //!
-//! Invariant: memory is bounded. Aligned tables measure their columns on the first [`MEASURED`] rows and stream the
-//! rest with those widths; the other forms stream from the first row.
+//! Invariant: memory use is bounded. Aligned tables compute their column widths from the first [`MEASURED`] rows and
+//! stream the rest. The other formats stream from the first row.
 
 use std::io::{self, Write};
 
@@ -9,13 +9,13 @@ use unicode_width::UnicodeWidthStr;
 
 use atoll_cli::client::{Column, Row};
 
-/// Rows that an aligned table measures before it prints the first.
+/// Number of rows buffered to compute the column widths of an aligned table.
 const MEASURED: usize = 20_000;
 
-/// The form of results.
+/// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Tables for people
+    /// Human-readable tables
     Aligned,
     /// Comma-separated values with a header
     Csv,
@@ -25,16 +25,16 @@ pub enum Format {
     Unaligned,
 }
 
-/// How results are printed.
+/// Options for printing results.
 #[derive(Clone, Debug)]
 pub struct Style {
-    /// The form.
+    /// The output format.
     pub format: Format,
-    /// One line for each field, in aligned and unaligned form.
+    /// True to print one line per field, in aligned and unaligned format.
     pub expanded: bool,
-    /// Rows alone: no header, no count.
+    /// True to print only rows, without header and row count.
     pub tuples_only: bool,
-    /// What stands for NULL in aligned and unaligned form.
+    /// The text for NULL in aligned and unaligned format.
     pub null: String,
 }
 
@@ -48,7 +48,7 @@ pub struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    /// Begins a result.
+    /// Starts printing a result.
     pub fn begin(style: &'a Style, columns: Vec<Column>, out: &mut dyn Write) -> io::Result<Self> {
         match style.format {
             Format::Csv if !style.tuples_only => csv_line(out, columns.iter().map(|c| c.name.as_str()))?,
@@ -62,7 +62,7 @@ impl<'a> Printer<'a> {
         Ok(Self { style, columns, waiting: Vec::new(), widths: None, rows: 0 })
     }
 
-    /// Takes one row.
+    /// Prints or buffers one row.
     pub fn row(&mut self, row: &Row, out: &mut dyn Write) -> io::Result<()> {
         self.rows += 1;
         if self.style.format == Format::Json {
@@ -89,7 +89,7 @@ impl<'a> Printer<'a> {
         }
     }
 
-    /// Ends the result.
+    /// Finishes printing the result.
     pub fn end(mut self, out: &mut dyn Write) -> io::Result<()> {
         match self.style.format {
             Format::Json => return writeln!(out, "{}]", if self.rows > 0 { "\n" } else { "" }),
@@ -107,7 +107,7 @@ impl<'a> Printer<'a> {
         if self.style.format == Format::Aligned { writeln!(out) } else { Ok(()) }
     }
 
-    /// Fixes the widths, and prints the header and the rows that have waited for it.
+    /// Computes the column widths, and prints the header and the buffered rows.
     fn release(&mut self, out: &mut dyn Write) -> io::Result<()> {
         let mut widths: Vec<usize> = self.columns.iter().map(|c| c.name.width()).collect();
         for cells in &self.waiting {
@@ -196,14 +196,14 @@ impl<'a> Printer<'a> {
     }
 }
 
-/// A value as JSON: numbers, booleans and JSON as themselves, all else as text.
+/// Formats a value as JSON. Numbers, booleans and JSON are written natively, and everything else as a string.
 fn json_value(column: &Column, text: &str) -> String {
     let as_is = match column.type_oid {
         16 => {
             return if text == "t" || text == "true" { "true".into() } else { "false".into() };
         }
         114 | 3802 => serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok(),
-        // NaN and Infinity are numbers to PostgreSQL, but not to JSON.
+        // NaN and Infinity are valid numbers in PostgreSQL, but not in JSON.
         _ => column.is_numeric() && serde_json::from_str::<serde_json::Number>(text).is_ok(),
     };
     if as_is { text.to_owned() } else { serde_json::Value::from(text).to_string() }
@@ -223,7 +223,7 @@ fn csv_line<'b>(out: &mut dyn Write, cells: impl Iterator<Item = &'b str>) -> io
     writeln!(out)
 }
 
-/// `line` with the characters that would move a terminal's cursor made visible.
+/// Escapes the control characters in `line`, which would move a terminal's cursor.
 fn shown(line: &str) -> std::borrow::Cow<'_, str> {
     if !line.contains(|c: char| c.is_control()) {
         return line.into();

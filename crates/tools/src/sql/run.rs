@@ -1,4 +1,4 @@
-//! Runs one statement and prints what the server says about it.
+//! Runs a statement and prints the server's responses.
 
 use std::io::{self, BufRead, BufWriter, Stdout, Write};
 use std::time::Instant;
@@ -8,7 +8,7 @@ use super::print::{Format, Printer, Style};
 use atoll_cli::client::{Client, ClientError, Event, Target};
 use atoll_cli::term;
 
-/// A connection, and how its results are shown.
+/// The shell's connection and display state.
 pub struct Shell {
     /// The server.
     pub target: Target,
@@ -16,28 +16,28 @@ pub struct Shell {
     pub client: Client,
     /// How results are printed.
     pub style: Style,
-    /// Where they are printed.
+    /// The output stream.
     pub out: BufWriter<Stdout>,
-    /// Whether statements are timed.
+    /// True if statements are timed.
     pub timing: bool,
-    /// Whether command tags are printed.
+    /// True if command tags are printed.
     pub tags: bool,
-    /// Whether a script goes on after an error.
+    /// True if a script continues after an error.
     pub keep_going: bool,
-    /// The script that is running, for its errors.
+    /// The name of the running script, for error messages.
     pub script: Option<String>,
-    /// The line of it.
+    /// The current line in the script.
     pub line: usize,
-    /// The lines of it that were rows of a COPY.
+    /// The number of script lines consumed as COPY rows.
     pub copy_lines: usize,
     /// Set by `\q`.
     pub quit: bool,
-    /// Set when a statement changed the schema, so that the names for completion are out of date.
+    /// True if a statement changed the schema, so the names for completion must be reloaded.
     pub schema_changed: bool,
 }
 
 impl Shell {
-    /// A shell over a fresh connection.
+    /// Creates a shell on a new connection.
     pub fn new(target: Target, client: Client, style: Style, timing: bool) -> Self {
         Self {
             target,
@@ -55,7 +55,8 @@ impl Shell {
         }
     }
 
-    /// Runs statements; false if one failed. `copy` has the rows of a `COPY ... FROM STDIN`, up to `\.` or its end.
+    /// Runs statements. Returns false if one failed. `copy` supplies the rows of a `COPY ... FROM STDIN`, up to `\.` or
+    /// its end.
     pub async fn execute(&mut self, sql: &str, copy: &mut dyn BufRead) -> Result<bool, ShellError> {
         let began = Instant::now();
         self.client.send(sql).await?;
@@ -84,7 +85,7 @@ impl Shell {
                     match printer.take() {
                         Some(printer) => {
                             printer.end(&mut self.out)?;
-                            // RETURNING: the rows, then the tag.
+                            // With RETURNING, print the tag after the rows.
                             if self.tags && !["SELECT", "SHOW", "EXPLAIN", "FETCH"].iter().any(|t| tag.starts_with(t)) {
                                 writeln!(self.out, "{tag}")?;
                             }
@@ -95,7 +96,7 @@ impl Shell {
                 }
                 Event::Error(error) => {
                     ok = false;
-                    // The rows so far are no result; JSON alone is closed, to stay well-formed.
+                    // Discard the partial result. Only JSON is closed, to keep it well-formed.
                     if let Some(printer) = printer.take().filter(|_| style.format == Format::Json) {
                         printer.end(&mut self.out)?;
                     }
@@ -138,7 +139,7 @@ impl Shell {
         io::Error::new(error.kind(), format!("{name}: {error}"))
     }
 
-    /// Writes an error or a notice, with the script's name and line where there is one.
+    /// Prints an error or notice, prefixed with the script's name and line if a script is running.
     pub fn complain(&self, text: &str) {
         match &self.script {
             Some(script) => term::say(format_args!("{script}:{}: {text}", self.line)),
@@ -147,13 +148,13 @@ impl Shell {
     }
 }
 
-/// The next answer; Ctrl-C in between cancels the statement, whose error is then the answer.
+/// Returns the server's next event. Ctrl-C cancels the statement, whose error is then the next event.
 pub async fn next_or_cancel(client: &mut Client) -> Result<Event, ClientError> {
     let token = client.cancel_token();
     loop {
         tokio::select! {
             event = client.next() => return event,
-            // Where signals cannot be had, Ctrl-C ends the process as ever.
+            // If the handler cannot be installed, Ctrl-C terminates the process as usual.
             Ok(()) = tokio::signal::ctrl_c() => {
                 if let Some(token) = &token {
                     term::say("Cancel request sent");

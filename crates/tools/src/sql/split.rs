@@ -1,14 +1,14 @@
-//! Cuts text into statements at the semicolons that end them.
+//! Splits text into statements at their terminating semicolons.
 //!
-//! Invariant: a semicolon inside quotes, dollar quotes, comments or parentheses ends nothing; the pieces put together
-//! are the text that came in, except for blank text between statements.
+//! Invariant: a semicolon inside quotes, dollar quotes, comments or parentheses does not end a statement. The
+//! concatenated pieces equal the input, except for whitespace between statements.
 
-/// A part of the input that can be acted upon.
+/// An executable part of the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
-    /// A statement, its semicolon included; the number of the line that it begins on.
+    /// A statement including its semicolon, and the line on which it starts.
     Statement(String, usize),
-    /// A backslash command, on a line of its own.
+    /// A backslash command, and its line number.
     Meta(String, usize),
 }
 
@@ -22,7 +22,7 @@ enum Mode {
     BlockComment(usize),
 }
 
-/// Gathers lines until they make statements.
+/// Accumulates lines until they form complete statements.
 #[derive(Debug)]
 pub struct Splitter {
     text: String,
@@ -39,7 +39,7 @@ impl Default for Splitter {
 }
 
 impl Splitter {
-    /// Takes one line, without its newline.
+    /// Adds one line, without its newline, and returns the pieces that it completes.
     pub fn push(&mut self, line: &str) -> Vec<Piece> {
         self.line += 1;
         let mut pieces = Vec::new();
@@ -72,7 +72,7 @@ impl Splitter {
         pieces
     }
 
-    /// Looks at the characters ahead, changes the mode, and says how many of them it has dealt with.
+    /// Advances the lexer state over the next characters, and returns how many were consumed.
     fn step(&mut self, ahead: &[char]) -> usize {
         let (c, next) = (ahead[0], ahead.get(1).copied());
         match &mut self.mode {
@@ -106,7 +106,7 @@ impl Splitter {
             Mode::Ident if c == '"' => self.mode = Mode::Plain,
             Mode::Dollar(tag) if tag.chars().zip(ahead).all(|(a, b)| a == *b) => {
                 let length = tag.chars().count();
-                // The tag was one line's, and a newline follows every line: what is ahead is never shorter by chance.
+                // `zip` stops at the shorter input, so check that the whole tag matched.
                 if ahead.len() >= length {
                     self.mode = Mode::Plain;
                     return length;
@@ -132,19 +132,19 @@ impl Splitter {
         1
     }
 
-    /// Whether nothing but blanks is waiting.
+    /// Returns true if only whitespace is pending.
     pub fn is_empty(&self) -> bool {
         self.mode == Mode::Plain && self.text.trim().is_empty()
     }
 
-    /// Forgets what is waiting.
+    /// Discards the pending text.
     pub fn clear(&mut self) {
         self.text.clear();
         self.mode = Mode::Plain;
         self.parens = 0;
     }
 
-    /// What is waiting when the input ends: a last statement without its semicolon, unless it is only comments.
+    /// Returns the final statement without a semicolon at the end of the input, unless only comments remain.
     pub fn finish(&mut self) -> Option<Piece> {
         let text = std::mem::take(&mut self.text);
         self.clear();
@@ -152,7 +152,7 @@ impl Splitter {
         (!only_comments).then(|| Piece::Statement(text.trim_end().to_owned(), self.first_line))
     }
 
-    /// The character that psql's prompt shows for what is open.
+    /// Returns the character that psql's prompt shows for the current lexer state.
     pub fn prompt_char(&self) -> char {
         match &self.mode {
             Mode::Quote { .. } => '\'',

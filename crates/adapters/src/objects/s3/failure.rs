@@ -1,13 +1,13 @@
 //! Classifies failed S3 requests and converts them to Atoll's errors.
 //!
 //! Invariant: only `NoSuchKey` means that an object is missing, and only a short object is an `Io` error. Callers
-//! report these two as lost data, so a missing bucket or a network fault must never be taken for them.
+//! report these two as lost data, so a missing bucket or a network fault must never be mistaken for them.
 
 use atoll_model::{Error, ErrorKind};
 use hyper::StatusCode;
 use std::fmt;
 
-/// Why a request failed.
+/// The cause of a failed request.
 #[derive(Clone, Debug)]
 pub(super) enum Failure {
     /// The store sent an error. The status may be 200.
@@ -55,7 +55,7 @@ impl Failure {
         matches!(self, Failure::Response { status, .. } if *status == expected)
     }
 
-    /// The error of an operation on an object.
+    /// Converts the failure of an operation on an object to an error.
     pub(super) fn into_error(self, site: &str) -> Error {
         if self.has_code("NoSuchKey") {
             Error::new(ErrorKind::NoRow, "the object does not exist")
@@ -66,7 +66,7 @@ impl Failure {
         }
     }
 
-    /// The error of checking a new site.
+    /// Converts the failure of a new site's access check to an error with a hint.
     pub(super) fn into_check_error(self, site: &str) -> Error {
         let is_denied = self.has_status(StatusCode::UNAUTHORIZED)
             || self.has_status(StatusCode::FORBIDDEN)
@@ -99,7 +99,7 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// The error for an object that has fewer bytes than were requested.
+/// Returns the error for an object that has fewer bytes than were requested.
 pub(super) fn too_short() -> Error {
     Error::new(ErrorKind::Io, "the object is too short")
 }

@@ -32,14 +32,14 @@ use transport::Transport;
 const PART_BYTES: usize = 8 << 20;
 const MAX_PARTS: usize = 10_000;
 
-/// How often a request is repeated after a transient failure.
+/// The maximum number of retries after a transient failure.
 const MAX_RETRIES: usize = 4;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 
-/// A request is not repeated after this time, because its signature expires after 15 minutes.
+/// A request is not retried after this time, because its signature expires after 15 minutes.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The object that [`ObjectStore::check`] writes if it may not list the bucket.
+/// The object that [`ObjectStore::check`] writes if it is not permitted to list the bucket.
 const PROBE_OBJECT: &str = "atoll-check";
 
 /// The client of a bucket. Clones share the connections and the credentials.
@@ -51,7 +51,7 @@ pub struct S3 {
     /// The endpoint of this client includes the prefix, because a [`Path`] cannot represent every prefix: it has no
     /// empty segments, as in `media//name`.
     objects: AmazonS3,
-    /// The endpoint of this client is the bucket. It only lists.
+    /// The client used for listing. Its endpoint is the bucket itself.
     bucket: AmazonS3,
     transport: Transport,
 }
@@ -75,7 +75,7 @@ impl S3 {
         let transport =
             Transport::new(options.root_certificates.as_deref(), options.timeout).map_err(|cause| invalid(&cause))?;
         let retry = RetryConfig { max_retries: MAX_RETRIES, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-        // In virtual-hosted style the library uses an endpoint as it is, and ignores the name of the bucket.
+        // In virtual-hosted style the library uses the endpoint unchanged and ignores the bucket name.
         let builder = AmazonS3Builder::new()
             .with_virtual_hosted_style_request(true)
             .with_bucket_name(&site.name)
@@ -142,7 +142,7 @@ impl S3 {
             // Blobs work without the permission to list; only the removal of orphaned objects needs it.
             Err(failure) if failure.has_code("AccessDenied") => {
                 self.put(&Path::from(PROBE_OBJECT), Bytes::new()).await?;
-                // The credentials have been accepted. If the empty object stays, it does no harm.
+                // The credentials are valid. Leaving the empty object behind is harmless.
                 let _ = self.delete_once(PROBE_OBJECT).await;
                 Ok(())
             }
@@ -231,7 +231,7 @@ fn object_path(name: &str) -> Result<Path> {
     Path::parse(name).map_err(|_| Error::new(ErrorKind::NoRow, format!("\"{name}\" is not a valid object name")))
 }
 
-/// Cuts a stream of bytes into parts.
+/// Splits a byte stream into the parts of a multipart upload.
 struct Parts {
     bytes: ObjectBytes,
     /// Bytes that were read from the stream and belong to later parts.

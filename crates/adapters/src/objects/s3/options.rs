@@ -19,7 +19,7 @@ const MAX_KEY_BYTES: usize = 1024;
 /// The characters that are percent-encoded in a signed path.
 const KEY_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
-/// Where the credentials come from.
+/// The source of the credentials.
 pub(super) enum Credentials {
     Keys { access_key: String, secret_key: String, session_token: Option<String> },
     Instance { metadata_endpoint: String },
@@ -28,15 +28,15 @@ pub(super) enum Credentials {
 /// The validated options.
 pub(super) struct Options {
     pub(super) bucket_url: String,
-    /// The URL of an object is this, a slash, and its name.
+    /// The base URL of objects. Appending a slash and an object's name gives its URL.
     pub(super) objects_url: String,
-    /// The start of all keys, including the slash that separates it from the name.
+    /// The prefix of all keys, including the slash that separates it from the name.
     pub(super) prefix: String,
     pub(super) region: String,
     pub(super) credentials: Credentials,
     /// A PEM file with the certificate authority of a private store.
     pub(super) root_certificates: Option<String>,
-    /// How long the store may be silent.
+    /// The maximum time to wait for data from the store.
     pub(super) timeout: Duration,
 }
 
@@ -63,7 +63,7 @@ impl Options {
             Some(_) => return Err(invalid("url_style", "it must be path or virtual_host")),
         };
         if !has_path && !is_virtual_host {
-            return Err(invalid("url", "it names no bucket")
+            return Err(invalid("url", "it does not name a bucket")
                 .hint("Use https://host/bucket, or https://bucket.host with the option url_style 'virtual_host'."));
         }
         let root_certificates = url.query_pairs().find(|(name, _)| name == "sslrootcert" && url.scheme() == "https");
@@ -80,7 +80,7 @@ impl Options {
             utf8_percent_encode(&prefix, KEY_ESCAPES)
         ));
         let mut objects_url = without_extras(&objects);
-        // Only the separator is removed. Any other slash is a part of the keys.
+        // Remove only the separator. Any other slash is part of the keys.
         objects_url.pop();
 
         let credentials = match option("metadata_endpoint") {
@@ -123,7 +123,7 @@ fn http_url(text: &str) -> std::result::Result<Url, String> {
     Ok(url)
 }
 
-/// The URL without its user, password, query and fragment.
+/// Returns the URL without its user, password, query and fragment.
 fn without_extras(url: &Url) -> String {
     format!("{}://{}", url.scheme(), &url[Position::BeforeHost..Position::AfterPath])
 }

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 /// The largest response that is read into memory.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
-/// An upload is answered only after its body has been sent, so its timeout is this many times longer.
+/// Multiplies the timeout of uploads, whose response arrives only after the whole body has been sent.
 const UPLOAD_TIMEOUT_FACTOR: u32 = 4;
 
 const MAX_IDLE_CONNECTIONS: usize = 32;
@@ -39,7 +39,8 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    /// `root_certificates` names a PEM file that replaces the public certificate authorities.
+    /// Creates the connection pool. `root_certificates` names a PEM file that replaces the public certificate
+    /// authorities.
     pub(super) fn new(root_certificates: Option<&str>, timeout: Duration) -> Result<Transport, String> {
         let client = reqwest::Client::builder()
             .use_preconfigured_tls(tls_config(root_certificates)?)
@@ -92,12 +93,12 @@ impl HttpService for Transport {
         let mut text = self.read_text(body).await?;
         if !status.is_success() || text.contains("<Error>") {
             let failure = Failure::response(status, &text);
-            // The library repeats a request after an error of the kind `Request`, and never after `Unknown`.
+            // The library retries after an error of kind `Request`, but never after `Unknown`.
             let kind = if failure.is_transient() { HttpErrorKind::Request } else { HttpErrorKind::Unknown };
             return Err(HttpError::new(kind, failure));
         }
         if is_listing {
-            // The library would take any XML document for an empty listing.
+            // The library would accept any XML document as an empty listing.
             if !text.contains("ListBucketResult") {
                 return Err(unusable("the URL does not name a bucket"));
             }
@@ -136,7 +137,7 @@ fn escape_keys(listing: &str) -> String {
     escaped
 }
 
-/// The key of an object in a listing.
+/// Returns the key of a listed object.
 pub(super) fn listed_key(location: &Path) -> String {
     percent_decode_str(location.as_ref()).decode_utf8_lossy().into_owned()
 }

@@ -1,4 +1,4 @@
-//! The restore count of a store, by which drivers of replica groups recognize stale members.
+//! The restore count of a store, which replica group drivers use to detect stale members.
 //!
 //! Invariant: the count only grows, so a member that recorded an earlier count stays stale until it is rebuilt.
 
@@ -6,15 +6,17 @@ use super::EmbeddedEngine;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_storage::{Txn, TxnOptions};
 
-/// The key of the count among the node's own values.
+/// The key of the restore count in the node metadata.
 const KEY: &[u8] = b"restore_count";
 
 impl EmbeddedEngine {
-    /// Durably marks every replica group member in this store as stale. Such a member keeps its rows, but counts for
-    /// no quorum until it is rebuilt. Call it before other nodes can reach the store. Repeating it is harmless.
+    /// Durably marks every replica group member in this store as stale.
+    ///
+    /// A stale member keeps its rows, but does not count toward a quorum until it is rebuilt. Call this before other
+    /// nodes can reach the store. Repeating the call is harmless.
     ///
     /// # Errors
-    /// Those of reading and writing the store.
+    /// Any error from reading or writing the store.
     pub async fn mark_group_members_stale(&self) -> Result<()> {
         let txn = self.store.begin(TxnOptions::default());
         let count = self.restore_count(&txn)?.unwrap_or(0) + 1;
@@ -23,11 +25,11 @@ impl EmbeddedEngine {
         txn.commit().await.map(drop)
     }
 
-    /// Returns `None` if the store was never marked.
+    /// Returns the restore count, or `None` if the store was never marked.
     pub(super) fn restore_count(&self, txn: &Txn) -> Result<Option<i64>> {
         let Some(stored) = txn.get(&self.meta, KEY)? else { return Ok(None) };
         let bytes = <[u8; 8]>::try_from(stored.payload())
-            .map_err(|_| Error::new(ErrorKind::DataCorrupted, "the stored restore count is damaged"))?;
+            .map_err(|_| Error::new(ErrorKind::DataCorrupted, "stored restore count is corrupted"))?;
         Ok(Some(i64::from_le_bytes(bytes)))
     }
 }

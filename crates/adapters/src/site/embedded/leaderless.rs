@@ -1,6 +1,7 @@
-//! The embedded sites' copies of leaderless tables, for whoever has them follow each other.
+//! Exposes the embedded replicas of leaderless tables to the tasks that synchronize them.
 //!
-//! Invariant: nothing here is done in an epoch's name, so it goes on whoever coordinates, and while nobody does.
+//! Invariant: no operation here is tied to an epoch, so synchronization continues when the coordinator changes or there
+//! is none.
 
 use super::EmbeddedEngine;
 use atoll_macros::dyn_async;
@@ -13,24 +14,26 @@ use atoll_storage::{Space, Store, TxnOptions};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-/// The key, among the node's own values, of [`LeaderlessCopy::stale_mark`].
+/// The key of [`LeaderlessCopy::stale_mark`] in the node metadata.
 const STALE_MARK: &[u8] = b"leaderless-stale-mark";
 
-/// The stored stale mark, or 0.
+/// Returns the stored stale mark, or 0 if there is none.
 pub(super) fn stored_stale_mark(store: &Store, meta: &Space) -> Result<u64> {
     let txn = store.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
     let Some(stored) = txn.get(meta, STALE_MARK)? else { return Ok(0) };
-    let damaged = |_| Error::new(ErrorKind::DataCorrupted, "the stale mark of leaderless replicas is damaged");
+    let damaged = |_| Error::new(ErrorKind::DataCorrupted, "stale mark of leaderless replicas is corrupted");
     <[u8; 8]>::try_from(stored.payload()).map(u64::from_be_bytes).map_err(damaged)
 }
 
 impl EmbeddedEngine {
-    /// Durably marks as stale every leaderless replica that this store should hold now, including those of which it
-    /// has no trace. Each stays unavailable until it has caught up from a good replica. Replicas that are created later
-    /// are not affected. Call it before the node serves; it needs no catalog, and repeating it does no harm.
+    /// Durably marks as stale every leaderless replica that this store should currently hold, including those that are
+    /// missing from it.
+    ///
+    /// Each replica stays unavailable until it has caught up from an up-to-date one. Replicas created later are not
+    /// affected. Call this before the node starts serving. It does not need the catalog, and repeating it is harmless.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Any error from writing to the store.
     pub async fn mark_leaderless_replicas_stale(&self) -> Result<()> {
         let mark = self.store.timestamp().max(self.stale_mark.load(Ordering::Acquire)) + 1;
         let txn = self.store.begin(TxnOptions::default());
@@ -41,7 +44,8 @@ impl EmbeddedEngine {
         Ok(())
     }
 
-    /// The replica, if it is leaderless and might be stale. Transactions of other nodes cannot know that in time.
+    /// Returns the replica if it is leaderless and might be stale. The check happens here because transactions on other
+    /// nodes cannot detect staleness in time.
     pub(super) fn suspect_copy(&self, at: &Replica) -> Result<Option<LeaderlessCopy>> {
         let is_suspect = at.table.leaderless().is_some() && self.stale_mark.load(Ordering::Acquire) != 0;
         is_suspect.then(|| self.copy(at)).transpose()

@@ -1,6 +1,7 @@
-//! Tables of the site that Atoll has adopted: whether they are what the definition says, which rows are not the fragment's, and TRUNCATE.
+//! Operations on adopted tables: checking them against their definition, finding rows outside the fragment, and
+//! TRUNCATE.
 //!
-//! Invariant: looking at a table locks and writes nothing.
+//! Invariant: inspecting a table takes no locks and writes nothing.
 
 use super::branch::Inner;
 use super::layout::{Layout, literal};
@@ -21,11 +22,11 @@ pub(super) struct Found {
     pub(super) declared: Declared,
     pub(super) not_null: bool,
     collation: String,
-    /// The server itself changes it.
+    /// True if the server generates or updates the column's values.
     is_made_there: bool,
 }
 
-/// The columns of the table, by name; none if it is not there.
+/// Returns the table's columns by name. The map is empty if the table does not exist.
 pub(super) async fn columns(link: &Link, layout: &Layout) -> Result<HashMap<String, Found>> {
     let sql = format!(
         "SELECT {COLUMNS} FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {}",
@@ -45,7 +46,7 @@ pub(super) async fn columns(link: &Link, layout: &Layout) -> Result<HashMap<Stri
     Ok(link.text(&sql).await?.iter().map(read).collect())
 }
 
-/// Makes sure that the site's table is what the definition says.
+/// Checks that the site's table matches its definition.
 pub(super) async fn check(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
     let mut all = differences(inner, link, layout).await?;
     if all.is_empty() && layout.adopted {
@@ -55,7 +56,7 @@ pub(super) async fn check(inner: &Inner, link: &Link, layout: &Layout) -> Result
     inner.noting_failure(Err(drift::refused(&layout.relation, &inner.site.name, &layout.table, first)))
 }
 
-/// What the site's table is otherwise than the definition says.
+/// Returns the differences between the site's table and its definition.
 pub(super) async fn drift(inner: &Arc<Inner>, layout: &Layout) -> Result<Vec<Drift>> {
     let (link, _) = inner.reader(&[layout]).await?;
     let mut all = differences(inner, &link, layout).await?;
@@ -65,7 +66,7 @@ pub(super) async fn drift(inner: &Arc<Inner>, layout: &Layout) -> Result<Vec<Dri
     Ok(all)
 }
 
-/// As [`drift`], but for the indexes.
+/// Like [`drift`], but does not compare indexes.
 async fn differences(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<Drift>> {
     let found = inner.noting_failure(columns(link, layout).await)?;
     if found.is_empty() {
@@ -87,7 +88,8 @@ async fn differences(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<
     Ok(all)
 }
 
-/// What is wrong with the column at a position, which is part of an order or not.
+/// Compares the column at position `at` with its definition. `is_ordered` is true if the column is part of the key or
+/// an index.
 fn of_column(link: &Link, layout: &Layout, at: usize, found: &Found, is_ordered: bool) -> Option<Drift> {
     let column = &layout.table.columns[at];
     let wrong = |why: &str| Some(drift::of_column(&column.name, why));
@@ -100,31 +102,32 @@ fn of_column(link: &Link, layout: &Layout, at: usize, found: &Found, is_ordered:
         return Some(drift::of_type(column, &shown));
     }
     if found.is_made_there {
-        return wrong("is changed by the server itself.");
+        return wrong("is generated or updated by the server.");
     }
     if layout.adopted && column.not_null && !found.not_null {
         return wrong("may be NULL.");
     }
-    // Atoll declares NOT NULL for the key alone.
+    // Atoll declares only key columns as NOT NULL.
     if !layout.adopted && found.not_null != layout.key.contains(&at) {
-        return wrong(if found.not_null { "takes no NULL." } else { "may be NULL." });
+        return wrong(if found.not_null { "does not allow NULL." } else { "may be NULL." });
     }
     if !types::is_text(&column.ty) || !is_ordered {
         return None;
     }
-    // The server sorts by no more than the beginning of a text without length.
+    // The server sorts `TEXT` columns by a prefix only.
     if found.declared.base.ends_with("text") {
-        let why = "is part of a key or an index without a length.";
+        let why = "is part of a key or an index, but has no maximum length.";
         return Some(drift::of_comparison(layout.key.contains(&at), &column.name, why));
     }
     let collation = link.flavor.collation();
     (found.collation != collation).then(|| {
-        let why = format!("is part of a key or an index and compared by {} instead of {collation}.", found.collation);
+        let why = format!("is part of a key or an index and has collation {} instead of {collation}.", found.collation);
         drift::of_comparison(layout.key.contains(&at), &column.name, &why)
     })
 }
 
-/// The key and the unique indexes of the definition must be the server's, too; of a copy that Atoll has made, the other indexes as well.
+/// Reports indexes that are missing at the site. The key and unique indexes are always required. The others are
+/// required only in tables that Atoll created.
 async fn of_indexes(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<Drift>> {
     let sql = format!(
         "SELECT INDEX_NAME, COLUMN_NAME, SUB_PART, NON_UNIQUE FROM information_schema.STATISTICS \
@@ -135,7 +138,7 @@ async fn of_indexes(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<D
     let rows = inner.noting_failure(link.text(&sql).await)?;
     let mut found: BTreeMap<String, (bool, Vec<String>)> = BTreeMap::new();
     for row in &rows {
-        // A prefix is no column.
+        // A prefix index does not count as an index on the column.
         let name = if number(row, 2) == 0 { string(row, 1) } else { String::new() };
         found.entry(string(row, 0)).or_insert_with(|| (number(row, 3) == 0, vec![])).1.push(name);
     }
@@ -143,13 +146,13 @@ async fn of_indexes(inner: &Inner, link: &Link, layout: &Layout) -> Result<Vec<D
     drift::of_indexes(&layout.table, !layout.adopted, &found, |column| layout.site_name(column))
 }
 
-/// Whether a table of this name is one of Atoll's own, in the database where it makes them.
+/// Returns true if `name` is reserved for the tables that Atoll creates in its own database.
 pub(super) fn is_own(name: &str) -> bool {
     let copy = name.strip_prefix('f').is_some_and(|id| !id.is_empty() && id.bytes().all(|b| b.is_ascii_digit()));
     copy || name.starts_with("atoll_")
 }
 
-/// Makes sure that a table may be adopted, and that it is what the definition says.
+/// Checks that a table can be adopted and matches its definition.
 pub(super) async fn inspect(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
     let (link, _) = inner.reader(&[layout]).await?;
     let sql = format!(
@@ -161,13 +164,14 @@ pub(super) async fn inspect(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
     let plain = rows.first().is_none_or(|row| string(row, 0) == "BASE TABLE" && string(row, 1) == "InnoDB");
     let own = layout.schema == inner.site.options.schema && is_own(&layout.name);
     if own || !plain {
-        let why = if plain { "Its name is one of Atoll's own tables." } else { "It is no table of the engine InnoDB." };
+        let why =
+            if plain { "The name is reserved for Atoll's own tables." } else { "Only InnoDB tables can be adopted." };
         return inner.noting_failure(Err(definitions::not_adoptable(&layout.relation, &inner.site.name, why)));
     }
     check(inner, &link, layout).await
 }
 
-/// Counts the rows that are not the fragment's, and shows one.
+/// Counts the rows that do not belong to the fragment, and returns one as an example.
 pub(super) async fn misplaced(inner: &Arc<Inner>, layout: &Layout) -> Result<Belonging> {
     let Some((belongs, values)) = Condition::of_fragment(layout, layout.fragment) else {
         return Ok(Belonging::Unknown);
@@ -191,7 +195,8 @@ pub(super) async fn misplaced(inner: &Arc<Inner>, layout: &Layout) -> Result<Bel
     Ok(Belonging::AllBut(Misplaced { rows: count, key: values, place }))
 }
 
-/// Deletes all rows: unlike the server's TRUNCATE, this can be undone, older snapshots still see them, and readers are not waited for.
+/// Deletes all rows. Unlike the server's TRUNCATE, this can be rolled back, leaves the rows visible to older snapshots,
+/// and does not wait for readers.
 pub(super) async fn clear(inner: &Arc<Inner>, layout: &Layout) -> Result<()> {
     inner.writes(&layout.table).await?;
     let link = inner.writer().await?;

@@ -1,14 +1,18 @@
-//! Answers to queries, as Arrow batches.
+//! Streams the results of pushed-down queries as Arrow batches.
 //!
-//! The server has no cursors, and a connection serves one answer at a time: an answer is read while it is being used, about
-//! [`PORTION`] bytes ahead, and the connection is its own until it ends. Should somebody else wait for the connection while nobody uses
-//! the answer, it is read on, up to [`MAX_BUFFERED`] bytes ahead; should nobody want the rest, the server is told to stop. An answer is one statement of the
-//! server, and so shows one moment at every level; what is written afterwards waits for its end, and is not in it.
+//! The server has no cursors, and a connection returns one result at a time. A result is read about [`PORTION`] bytes
+//! ahead of its consumer and occupies the connection until it ends. If another operation waits for the connection while
+//! the consumer is idle, reading continues up to [`MAX_BUFFERED`] bytes ahead. If the consumer drops the stream, the
+//! query is cancelled on the server.
 //!
-//! In `Serializable`, a query is answered twice, locked and in the snapshot, as scans are ([`super::scan`]). Where a statement has no snapshot
-//! ([`Reading::AtOnce`]), whole rows come with those of the answer, and are remembered: somebody may lock them next.
+//! A query is one server statement, so it sees one snapshot at every isolation level. Later writes wait for it to end
+//! and are not visible in its result.
 //!
-//! Invariant: whoever waits for the connection gets it, whether or not the answer is being used.
+//! Under `Serializable`, a query runs twice, with locks and in the snapshot, as scans do ([`super::scan`]). If the
+//! statement has no snapshot ([`Reading::AtOnce`]), the query also fetches the complete table rows. They are recorded
+//! because the statement may lock them next.
+//!
+//! Invariant: an operation that waits for the connection gets it, whether or not the result is being consumed.
 
 use super::branch::{Inner, Reading};
 use super::layout::Layout;
@@ -28,10 +32,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How long an answer may be left unused while somebody waits for the connection: perhaps its user does, too.
+/// How long the consumer may be idle while another operation waits for the connection. The consumer may itself be
+/// waiting for that operation.
 const PATIENCE: Duration = Duration::from_millis(50);
 
-/// The answer to a query.
+/// Runs a query and returns its result as a stream.
 pub(super) fn answer(inner: Arc<Inner>, statement: Statement) -> BatchStream {
     stream::once(undisturbed(open(inner, statement))).try_flatten().boxed()
 }
@@ -61,7 +66,7 @@ async fn open(inner: Arc<Inner>, statement: Statement) -> Result<BatchStream> {
     let ending = Ending(ahead.clone());
     tokio::spawn(async move {
         let read = link.stream(&sql, &mut reader).await;
-        // From here on the connection belongs to nobody, before the end is told.
+        // Release the connection before signalling the end of the result.
         drop(link);
         ending.end(read.and_then(|()| reader.finish()));
     });
@@ -82,15 +87,14 @@ async fn count(inner: &Inner, link: &Link, statement: &Statement) -> Result<Batc
     Ok(stream::iter(columns::of_no_columns(statement.schema.clone(), rows, statement.batch_size())).boxed())
 }
 
-/// A whole answer.
+/// A fully buffered result.
 struct All {
     batches: VecDeque<RecordBatch>,
-    /// A number for each row, sorted: the server may give them in any order.
+    /// The hash of each row, sorted because the server may return rows in any order.
     numbers: Vec<u64>,
 }
 
 async fn all(link: &Link, statement: &Statement, clause: &str) -> Result<All> {
-    // The text is what the portion has from the statement as well.
     let sql = statement.sql(false, clause)?;
     let mut portion = Portion::new(Arc::new(statement.clone()));
     let mut all = All { batches: VecDeque::new(), numbers: vec![] };
@@ -111,7 +115,7 @@ async fn all(link: &Link, statement: &Statement, clause: &str) -> Result<All> {
     Ok(all)
 }
 
-/// A batch in the making.
+/// Accumulates result rows into record batches.
 struct Portion {
     statement: Arc<Statement>,
     batch: Batch,
@@ -124,18 +128,18 @@ impl Portion {
     }
 
     fn layout(&self) -> &Layout {
-        // A statement reads a table at least.
+        // A statement reads at least one table.
         &self.statement.layouts[0]
     }
 
-    /// The values of the answer's columns.
+    /// Decodes the result columns of a row.
     fn decode(&self, wire: mysql_async::Row) -> Result<Row> {
         let types = &self.statement.types;
         let values = wire.unwrap().into_iter().zip(types).map(|(wire, ty)| decode_computed(ty, wire));
         values.collect::<Result<Row>>().map_err(|e| of_table(e, self.layout()))
     }
 
-    /// Adds a row; a batch that is full.
+    /// Appends a row. Returns the batch if it is now full.
     fn push(&mut self, row: &[atoll_model::Value]) -> Result<Option<RecordBatch>> {
         self.batch.push_values(row.iter())?;
         self.bytes += row.iter().map(atoll_model::Value::size).sum::<usize>();
@@ -143,7 +147,7 @@ impl Portion {
         if full { self.rest() } else { Ok(None) }
     }
 
-    /// What has come since the last batch.
+    /// Returns the rows appended since the last batch, if any.
     fn rest(&mut self) -> Result<Option<RecordBatch>> {
         let next = Portion::new(self.statement.clone());
         let full = std::mem::replace(self, next).batch;
@@ -155,13 +159,13 @@ fn of_table(error: Error, layout: &Layout) -> Error {
     if error.table_name().is_none() { error.table(&layout.table.name) } else { error }
 }
 
-/// What has been read of an answer, and not used yet.
+/// The read-ahead buffer between the task that reads a result and its consumer.
 #[derive(Default)]
 struct Ahead {
     held: Mutex<Held>,
-    /// Something has come.
+    /// Signalled when a batch is added or the result ends.
     come: Notify,
-    /// Something has been used, or nothing will be any more.
+    /// Signalled when a batch is consumed or the consumer is dropped.
     used: Notify,
 }
 
@@ -169,7 +173,7 @@ struct Ahead {
 struct Held {
     ready: VecDeque<RecordBatch>,
     bytes: usize,
-    /// Batches that have been used.
+    /// The number of batches consumed.
     used: usize,
     end: Option<Result<()>>,
     given_up: bool,
@@ -194,7 +198,8 @@ impl Ahead {
     }
 }
 
-/// Whatever becomes of the one who reads, the one who uses the answer is told.
+/// Drop guard that ends the result with an error if the reading task stops early, so that the consumer does not wait
+/// forever.
 struct Ending(Arc<Ahead>);
 
 impl Ending {
@@ -205,19 +210,19 @@ impl Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        self.0.end(Err(Error::internal("an answer of a site was not read to its end")));
+        self.0.end(Err(Error::internal("query result from site was not read completely")));
     }
 }
 
-/// Reads the answer ahead of its use.
+/// Reads a result into the read-ahead buffer.
 struct Forward {
     portion: Portion,
-    /// Where rows are remembered, if they come whole.
+    /// The branch that records the rows read, if complete table rows are fetched.
     remember: Option<Arc<Inner>>,
     ahead: Arc<Ahead>,
-    /// A batch has been offered since there was room.
+    /// True if a batch has been added since the last check for room.
     offered: bool,
-    /// How many had been used when patience ended.
+    /// The number of consumed batches when the idle timeout last expired.
     idle_since: Option<usize>,
 }
 
@@ -229,13 +234,13 @@ impl Forward {
         }
     }
 
-    /// Remembers the rows that lie behind the answer's columns.
+    /// Records the complete table rows that follow the result columns.
     fn saw(&self, inner: &Inner, mut whole: impl Iterator<Item = mysql_async::Value>) -> Result<()> {
         for layout in &self.portion.statement.layouts {
             let row = layout.types().zip(whole.by_ref()).map(|(ty, wire)| decode(ty, wire)).collect::<Result<Row>>();
             let row = row.map_err(|e| of_table(e, layout))?;
             let key = layout.table.key_of(&row);
-            // An outer join has brought none.
+            // A NULL key means that an outer join found no matching row.
             if !key.iter().any(atoll_model::Value::is_null) {
                 inner.seen.lock().saw(key_number(layout.fragment, &key), Some(number_of(&row)));
             }
@@ -278,7 +283,7 @@ impl Reader for Forward {
                     return true;
                 }
             }
-            // The first two do not forget what has happened since it was looked.
+            // The first two futures also complete for events that happened since the check above.
             tokio::select! {
                 () = self.ahead.used.notified() => {}
                 () = queue.grown() => {}
@@ -290,7 +295,7 @@ impl Reader for Forward {
     }
 }
 
-/// Uses the answer.
+/// The consuming end of the read-ahead buffer.
 struct User {
     ahead: Arc<Ahead>,
     inner: Arc<Inner>,
@@ -327,10 +332,15 @@ impl Drop for User {
 fn too_large(layout: &Layout) -> Error {
     Error::new(
         ErrorKind::OutOfMemory,
-        format!("more than {} MiB of an answer to be kept, of table \"{}\"", MAX_BUFFERED >> 20, layout.table.name),
+        format!(
+            "cannot buffer more than {} MiB of a query result from table \"{}\"",
+            MAX_BUFFERED >> 20,
+            layout.table.name
+        ),
     )
     .detail(
-        "A connection to a MySQL site serves one answer at a time, and another one was wanted while this was not used.",
+        "A connection to a MySQL site returns one result at a time. \
+This result had to be buffered so that the connection could run another statement.",
     )
-    .hint("Ask for less of it, or put it into a table first.")
+    .hint("Select fewer rows or columns, or store the result in a table first.")
 }

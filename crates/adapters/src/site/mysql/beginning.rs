@@ -1,32 +1,31 @@
-//! How transactions begin at a MySQL site.
+//! The SQL that begins transactions at a MySQL site.
 
 use super::branch::Inner;
 use super::link::Kind;
 use atoll_ports::site::Isolation;
 
-/// The longest time that the server waits for a lock, in seconds: for ever.
+/// The largest row lock timeout in seconds, which the server treats as unlimited.
 const FOR_EVER: u64 = 100_000_000;
 
-/// The longest time that it waits for a table's definition.
+/// The largest metadata lock timeout in seconds (one year).
 pub(super) const YEAR: u64 = 31_536_000;
 
-/// How a transaction that only reads begins.
+/// Begins a read-only transaction with a consistent snapshot.
 pub(super) const SNAPSHOT: &str =
     "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
 
 impl Inner {
-    /// How long to wait for a lock, in whole seconds, as the server counts.
+    /// Returns the lock timeout, rounded up to whole seconds as the server requires.
     pub(super) fn patience(&self) -> u64 {
         let timeout = self.options.lock_timeout;
         let whole = timeout.as_secs() + u64::from(timeout.subsec_nanos() > 0);
-        // Zero is "for ever" here.
+        // A timeout of zero means no limit.
         if timeout.is_zero() { FOR_EVER } else { whole.clamp(1, FOR_EVER) }
     }
 
-    /// How the transaction for everything begins.
+    /// Returns the kind of the branch's main transaction and the SQL that begins it.
     pub(super) fn beginning(&self) -> (Kind, String) {
         let seconds = self.patience();
-        // The wait for definitions of tables ends in a year at most.
         let metadata = seconds.min(YEAR);
         let waiting =
             format!("SET SESSION innodb_lock_wait_timeout = {seconds}, SESSION lock_wait_timeout = {metadata}");

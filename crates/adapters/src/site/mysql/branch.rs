@@ -1,16 +1,19 @@
-//! A transaction's part at a MySQL or MariaDB site.
+//! A transaction's branch at a MySQL or MariaDB site.
 //!
-//! `RepeatableRead` is one XA transaction of the server at that level (a plain one if it is read-only). `Serializable` is, too, and locks what
-//! it reads: the server's own level of that name would read what is newest, which need not fit what was read at other sites. So everything is
-//! read twice, locked and in the snapshot, and fails with 40001 if that is not the same ([`super::scan`]).
-//! `ReadCommitted` begins as a *reading* transaction with a consistent snapshot, renewed by every statement, so that all scans of a statement
-//! see one moment, as Atoll's statements are several of the server's. With the first lock or write it becomes a *writing* one, an XA
-//! transaction at READ COMMITTED, where the server takes a snapshot for each of its own statements; it stays that to its end. What a
-//! statement has seen is then known by [`Seen`].
+//! `RepeatableRead` runs as one XA transaction at that level, or as an ordinary transaction if it is read-only.
 //!
-//! Invariants: nothing is locked or written in a reading transaction, so it can be given up at any time, also to scans that are not done with
-//! it; a savepoint reaches the server no later than the first statement after it, so rolling back to it is always possible; scans that
-//! have begun do not see what is written after that.
+//! `Serializable` does the same and also locks the rows that it reads. The server's own SERIALIZABLE level reads the
+//! latest rows, which may be inconsistent with reads at other sites. Every read therefore runs twice, with locks and in
+//! the snapshot, and fails with 40001 if the results differ ([`super::scan`]).
+//!
+//! `ReadCommitted` starts as a *read* transaction with a consistent snapshot that each statement renews. One Atoll
+//! statement can be several server statements, and this gives them all the same snapshot. At the first lock or write,
+//! the branch switches permanently to a *write* transaction: an XA transaction at READ COMMITTED, in which each server
+//! statement has its own snapshot. [`Seen`] then tracks what the Atoll statement has read.
+//!
+//! Invariants: a read transaction never locks or writes, so it can be abandoned at any time or left to unfinished
+//! scans. A savepoint reaches the server no later than the next statement, so a rollback to it is always possible. A
+//! scan does not see writes made after it started.
 
 use super::beginning::SNAPSHOT;
 use super::define::{self, Leftovers};
@@ -35,44 +38,45 @@ use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
-/// What is kept of a branch's reads.
+/// The MySQL-specific state of a branch's reads.
 #[derive(Default)]
 struct Reads {
-    /// The transaction has read something at a level that has one snapshot.
+    /// True if the transaction has taken its snapshot.
     viewed: bool,
 }
 
-/// How a scan reads.
+/// The strategy by which a scan fetches rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Reading {
-    /// Portion by portion: all see one snapshot.
+    /// Fetches pages, which all see the same snapshot.
     Portions,
-    /// Portion by portion, until something is written.
+    /// Fetches pages, but must read all remaining rows before the next write.
     PortionsBeforeWrites,
-    /// At once: the next statement of the server would see another moment. What is read is remembered in [`Seen`].
+    /// Fetches everything in one statement, because the next statement would see another snapshot. The rows are
+    /// recorded in [`Seen`].
     AtOnce,
 }
 
-/// A branch, with what its scans share of it.
+/// The state of a branch, shared with its scans.
 pub(super) struct Inner {
     pub(super) site: Arc<Shared>,
     pub(super) options: BranchOptions,
     state: Mutex<State<Link, Reads>>,
-    /// Held while a transaction is begun or ended, so that there is one of them.
+    /// Held while a server transaction is started or ended, so that the branch has only one.
     turn: tokio::sync::Mutex<()>,
-    /// What is locked by value.
+    /// The value locks held.
     pub(super) claims: Claims,
-    /// What the statement has seen, in `ReadCommitted`.
+    /// The rows that the current statement has read, under `ReadCommitted`.
     pub(super) seen: Mutex<Seen>,
-    /// Scans that have to be done before something is written.
+    /// Scans that must finish before the next write.
     scans: Mutex<Vec<Weak<scan::Cursor>>>,
-    /// What to tidy up after the commit, or when there is none.
+    /// Objects to drop after commit or rollback.
     pub(super) leftovers: Mutex<Leftovers>,
-    /// Tables that the writing transaction has used.
+    /// The fragments whose tables the main transaction has used.
     touched: Mutex<HashSet<FragmentId>>,
 }
 
-/// The branch itself: when it goes, the transaction is rolled back.
+/// The owning handle of a branch. Dropping it rolls the transaction back.
 pub(super) struct MysqlBranch(Arc<Inner>);
 
 impl MysqlBranch {
@@ -99,7 +103,7 @@ impl Drop for MysqlBranch {
 }
 
 impl Inner {
-    /// A transaction to read these copies in, and how.
+    /// Returns the transaction in which to read these replicas, and the scan strategy to use.
     pub(super) async fn reader(&self, layouts: &[&Layout]) -> Result<(Arc<Link>, Reading)> {
         let _turn = self.turn.lock().await;
         self.state.lock().check()?;
@@ -119,7 +123,7 @@ impl Inner {
         Ok((self.reading().await?, Reading::Portions))
     }
 
-    /// A transaction to lock and write in.
+    /// Returns the transaction in which to lock and write.
     pub(super) async fn writer(&self) -> Result<Arc<Link>> {
         let _turn = self.turn.lock().await;
         self.state.lock().check()?;
@@ -142,7 +146,7 @@ impl Inner {
         if link.kind == Kind::Reading {
             return self.noting_failure(link.flush().await);
         }
-        // An XA transaction takes its snapshot with the first row that it looks for.
+        // An XA transaction takes its snapshot at its first read.
         self.site.ensure().await?;
         let sql = format!("SELECT 1 FROM {} LIMIT 1", self.site.system.locks);
         self.noting_failure(link.text(&sql).await).map(|_| ())
@@ -152,7 +156,7 @@ impl Inner {
         let (link, stale) = self.state.lock().take_reading();
         let link = match link {
             Some(link) if !stale => link,
-            // Scans of an earlier statement may still need theirs.
+            // Reuse the connection only if no scan of an earlier statement still needs its snapshot.
             Some(link) if Arc::strong_count(&link) == 1 => {
                 link.queue(&format!("COMMIT; {SNAPSHOT}"));
                 link
@@ -189,7 +193,8 @@ impl Inner {
             (state.link.take(), state.stale)
         };
         if let Some(reading) = reading.filter(|_| !stale) {
-            // What the statement has read is in its snapshot; without a second connection, nobody knows any more.
+            // Keep the read transaction's snapshot, which shows what the statement has read. Without a second
+            // connection, that information is lost.
             let spare = self.site.pool.spare().await;
             self.seen.lock().keep_view(spare.is_some().then(|| reading.clone()));
             if let Some(lease) = spare {
@@ -202,45 +207,48 @@ impl Inner {
         self.link(kind, &begin).await
     }
 
-    /// From now on to its end the transaction keeps others, itself included, from changing the table's definition.
+    /// Records that the transaction has used the table. Until it ends, its metadata lock blocks DDL on the table,
+    /// including DDL for this branch.
     pub(super) fn touch(&self, layout: &Layout) {
         self.touched.lock().insert(layout.fragment);
     }
 
-    /// Whether the transaction has used the table.
+    /// Returns true if the transaction has used the table.
     pub(super) fn has_touched(&self, layout: &Layout) -> bool {
         self.touched.lock().contains(&layout.fragment)
     }
 
-    /// Gives a reading transaction up, with what is known of what was read in it.
+    /// Marks the read transaction as stale and discards the record of its reads.
     pub(super) fn forget_reads(&self) {
         *self.seen.lock() = Seen::default();
         self.state.lock().stale = true;
     }
 
-    /// Notes a failure: nothing but a rollback can follow. Where the server only says that there was one before, that is told.
+    /// Records a failure, after which only a rollback is allowed. `InFailedTransaction` is replaced by the branch's
+    /// first error.
     pub(super) fn noting_failure<T>(&self, outcome: Result<T>) -> Result<T> {
         outcome.map_err(|error| self.state.lock().fail(error))
     }
 
-    /// Whether what is read has to be locked.
+    /// Returns true if reads must lock their rows.
     pub(super) fn locks_reads(&self) -> bool {
         self.options.isolation == Isolation::Serializable
     }
 
-    /// Whether the transaction has read at a level that has one snapshot.
+    /// Returns true if the transaction has taken a snapshot that lasts until it ends.
     pub(super) fn has_viewed(&self) -> bool {
         self.state.lock().reads.viewed && self.options.isolation != Isolation::ReadCommitted
     }
 
-    /// A scan that may not see what is written from now on.
+    /// Registers a scan that must not see later writes.
     pub(super) fn register(&self, scan: &Arc<scan::Cursor>) {
         let mut scans = self.scans.lock();
         scans.retain(|scan| scan.strong_count() > 0);
         scans.push(Arc::downgrade(scan));
     }
 
-    /// Whether writing is allowed; from here on the branch has written.
+    /// Prepares for a write: checks that writing is allowed, finishes open scans, and marks the branch as having
+    /// written.
     pub(super) async fn writes(&self, table: &Table) -> Result<()> {
         may_write(&self.options, table)?;
         let scans = std::mem::take(&mut *self.scans.lock());
@@ -251,7 +259,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Rolls back, unless the transaction has ended.
+    /// Rolls back the transaction unless it has already ended.
     fn end(&self) {
         let link = self.state.lock().end();
         self.seen.lock().undone();
@@ -262,7 +270,8 @@ impl Inner {
         }
     }
 
-    /// Takes the transaction out to be ended with a command; `None`: there is nothing to be ended.
+    /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
+    /// commit. If `always` is true, a write transaction is returned even if it has not written.
     async fn last(&self, always: bool) -> Result<Option<Arc<Link>>> {
         let _turn = self.turn.lock().await;
         let mut state = self.state.lock();
@@ -278,11 +287,11 @@ impl Inner {
         let Some(link) = link else { return Ok(None) };
         let has_something = state.phase == Phase::Writing && !self.options.read_only && (always || state.wrote);
         if !has_something {
-            // What was only read is let go; what was locked, too.
+            // Nothing was written, so a rollback suffices to release the snapshot and locks.
             link.rollback_among(&self.site.rollbacks);
             return Ok(None);
         }
-        // The last savepoints need not reach the server any more, but a return to one must.
+        // Pending savepoints no longer matter, but a pending rollback to one must be sent.
         let commands = state.outstanding();
         drop(state);
         if let Some(commands) = commands {
@@ -291,13 +300,15 @@ impl Inner {
         Ok(Some(link))
     }
 
-    /// Ends the transaction by commands for its name.
+    /// Runs `XA END` followed by the commands that `commands` builds from the XID. Returns the XID.
     async fn end_with(&self, link: &Arc<Link>, commands: impl Fn(&str) -> String) -> Result<String> {
-        let Kind::Xa(xid) = &link.kind else { return Err(Error::internal("a transaction that cannot be committed")) };
+        let Kind::Xa(xid) = &link.kind else {
+            return Err(Error::internal("cannot commit or prepare a transaction that is not an XA transaction"));
+        };
         let outcome = link.execute(&format!("XA END '{xid}'; {}", commands(xid))).await;
         if let Err(error) = &outcome {
             link.rollback();
-            // Of what may be committed, nothing is taken back.
+            // If the connection was lost, the transaction may have committed, so its DDL must not be undone.
             if error.kind() != ErrorKind::SiteUnavailable {
                 let leftovers = std::mem::take(&mut *self.leftovers.lock());
                 leftovers.undo_soon(&self.site, link.clone());
@@ -326,7 +337,7 @@ impl Branch for MysqlBranch {
 
     async fn take_snapshot(&self) -> Result<()> {
         let inner = self.0.clone();
-        // Whoever wants to read may find that it need not.
+        // Run to completion even if the caller drops the future, which it may do if it no longer needs to read.
         scan::undisturbed(async move { inner.take_snapshot().await }).await
     }
 
@@ -434,10 +445,12 @@ impl Branch for MysqlBranch {
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
         let inner = &self.0;
-        // Also one that has only locked or read has something to keep until the end.
+        // Prepare even if the branch has only locked or read, because its locks must be held until the end.
         let Some(link) = inner.last(true).await? else { return Ok(()) };
-        let Kind::Xa(xid) = &link.kind else { return Err(Error::internal("a transaction that cannot be prepared")) };
-        // Two of one name do not wait for each other: they are a mistake.
+        let Kind::Xa(xid) = &link.kind else {
+            return Err(Error::internal("cannot prepare a transaction that is not an XA transaction"));
+        };
+        // Use a short lock timeout. A second transaction with the same name is an error and should not wait.
         let entry = format!(
             "SET SESSION innodb_lock_wait_timeout = 1; \
              INSERT INTO {} (name, xid, session, made) VALUES ({}, {}, {}, UTC_TIMESTAMP()) \
@@ -454,7 +467,7 @@ impl Branch for MysqlBranch {
             return Err(match error.kind() {
                 ErrorKind::LockTimeout => Error::new(
                     ErrorKind::DuplicateObject,
-                    format!("site \"{}\" has a prepared transaction {name} already", inner.site.name.0),
+                    format!("prepared transaction {name} already exists at site \"{}\"", inner.site.name.0),
                 ),
                 _ => error,
             });

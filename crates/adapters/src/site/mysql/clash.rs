@@ -1,7 +1,8 @@
-//! A value that comes twice: which constraint that breaks, and which value it is.
+//! Reports unique violations with the name of the constraint and the duplicate value.
 //!
-//! The server names the index and cuts its values short; the rest is found by looking. An index that does not count (see [`super::define`]) must
-//! have no say: the transaction fails, can be run again, and the index is dropped.
+//! The server names its index and truncates the values, so the rest is looked up. An index left by a rolled-back change
+//! (see [`super::define`]) must not enforce anything. If it rejects a row, the transaction fails with a retryable error
+//! and the index is dropped.
 
 use super::branch::Inner;
 use super::layout::Layout;
@@ -10,10 +11,10 @@ use super::values::{Params, decode_row};
 use atoll_model::{Error, ErrorKind, Index, IndexId, Result, Row, SqlType, Value, hash_values, text};
 use std::collections::HashMap;
 
-/// Rows looked for by one statement.
+/// The maximum number of rows that one statement looks up.
 const ROWS: usize = 500;
 
-/// A violation by one of these rows, as the port has it.
+/// Converts the server's unique violation for one of `rows` to Atoll's error. Other errors are returned unchanged.
 pub(super) async fn of_rows(inner: &Inner, link: &Link, layout: &Layout, error: Error, rows: &[&Row]) -> Error {
     if error.kind() != ErrorKind::UniqueViolation {
         return error;
@@ -33,12 +34,12 @@ pub(super) async fn of_rows(inner: &Inner, link: &Link, layout: &Layout, error: 
     let told = Error::new(ErrorKind::UniqueViolation, message).constraint(name).table(&layout.table.name);
     match twice(link, layout, index, rows).await {
         Ok(Some(key)) => told.detail(format!("{key} already exists.")),
-        // What comes twice is certain, only not what it is.
+        // Report the violation even if the duplicate value cannot be found.
         Ok(None) | Err(_) => told,
     }
 }
 
-/// A violation by the rows that are there.
+/// Returns the error for a new unique index that existing rows violate.
 pub(super) async fn of_new_index(inner: &Inner, layout: &Layout, index: &Index) -> Error {
     let message = format!("could not create unique index \"{}\"", index.name);
     let told = Error::new(ErrorKind::UniqueViolation, message).constraint(&index.name).table(&layout.table.name);
@@ -65,13 +66,13 @@ fn left_over(inner: &Inner, layout: &Layout, site_name: &str) -> Error {
     inner.leftovers.lock().found(layout, site_name);
     Error::new(
         ErrorKind::SerializationFailure,
-        format!("an index of table \"{}\" is left over from a change that was undone", layout.table.name),
+        format!("an index on table \"{}\" is left over from a schema change that was rolled back", layout.table.name),
     )
-    .hint("It is being dropped. Run the transaction again.")
+    .hint("The index is being dropped. Retry the transaction.")
     .table(&layout.table.name)
 }
 
-/// The values of an order that one of the rows brings, though they are there, or another brings them, too.
+/// Finds index values that occur twice in `rows` or already exist in the table, and formats them for the error detail.
 async fn twice(link: &Link, layout: &Layout, index: Option<IndexId>, rows: &[&Row]) -> Result<Option<String>> {
     let order = layout.order(index)?;
     let mut brought: HashMap<u64, Vec<&Value>> = HashMap::new();
@@ -106,7 +107,7 @@ fn shown(layout: &Layout, order: &[usize], values: &Row) -> String {
     shown_of(layout, order, &values.iter().collect::<Vec<_>>())
 }
 
-/// `Key (a, b)=(1, 2)`
+/// Formats index values as `Key (a, b)=(1, 2)`.
 fn shown_of(layout: &Layout, order: &[usize], values: &[&Value]) -> String {
     let names: Vec<&str> = order.iter().map(|at| layout.table.columns[*at].name.as_str()).collect();
     let values: Vec<String> =

@@ -1,7 +1,7 @@
-//! Connections to a MySQL or MariaDB server, for the pool.
+//! Opens pooled connections to a MySQL or MariaDB server.
 //!
-//! Invariant: every connection has the same session: texts in UTF-8, compared by their bytes without padding, strict values, backslashes
-//! that are nothing but backslashes, UTC. What the server's configuration says otherwise does not matter.
+//! Invariant: every connection has the same session settings, regardless of the server's configuration: UTF-8 text,
+//! binary collation without padding, strict mode, no backslash escapes, and UTC.
 
 use super::error::number;
 use super::options::{Encryption, MysqlOptions};
@@ -14,22 +14,22 @@ use mysql_async::{Conn, DriverError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Connections of a site.
+/// The connection pool of a site.
 pub(super) type Pool = pool::Pool<Connector>;
 
-/// A connection on loan. Dropping it gives it back.
+/// A connection borrowed from the pool. Dropping it returns it.
 pub(super) type Lease = pool::Lease<Connector>;
 
-/// What the name of the lock that a run's connection has begins with; its id follows.
+/// Returns the prefix of the named locks that mark an incarnation's connections. The connection id is appended to it.
 pub(super) fn mark(run: &str) -> String {
     format!("{run}/")
 }
 
 /// The server's `max_allowed_packet` as last read, or 0 if it must be read again. A session keeps the limit that it
-/// started with, so the pools discard connections that have another one.
+/// started with, so the pools discard connections that have a different one.
 pub(super) type PacketLimit = Arc<AtomicUsize>;
 
-/// A pool of so many connections at most; none is made yet.
+/// Creates an empty pool of at most `size` connections.
 pub(super) fn pool(
     options: &MysqlOptions,
     site: &SiteName,
@@ -41,7 +41,7 @@ pub(super) fn pool(
     Pool::new(connector, options.limits, site.clone(), size)
 }
 
-/// Whose server it is.
+/// The server product: MariaDB or MySQL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Flavor {
     MariaDb,
@@ -49,7 +49,7 @@ pub(super) enum Flavor {
 }
 
 impl Flavor {
-    /// The collation of texts: by code points, which is the order of UTF-8's bytes, and without padding.
+    /// Returns the collation for text. It has no padding and sorts by code point, which equals UTF-8 byte order.
     pub(super) fn collation(self) -> &'static str {
         match self {
             Flavor::MariaDb => "utf8mb4_nopad_bin",
@@ -57,7 +57,7 @@ impl Flavor {
         }
     }
 
-    /// The clause that locks rows against changes.
+    /// Returns the clause that takes shared row locks.
     pub(super) fn shared(self) -> &'static str {
         match self {
             Flavor::MariaDb => "LOCK IN SHARE MODE",
@@ -66,20 +66,20 @@ impl Flavor {
     }
 }
 
-/// A connection.
+/// An open connection and the properties of its server.
 pub(super) struct Connection {
     pub(super) conn: Conn,
     pub(super) flavor: Flavor,
-    /// A lock time-out ends the whole transaction here, not just the statement.
+    /// True if a lock timeout rolls back the whole transaction, not just the statement.
     pub(super) timeout_ends_all: bool,
-    /// Bytes of a statement at most, with its parameters.
+    /// The maximum size of a statement in bytes, including its parameters.
     pub(super) max_packet: usize,
     pub(super) packet_limit: PacketLimit,
-    /// It is not to be used again.
+    /// True if the connection must not be reused.
     pub(super) broken: bool,
 }
 
-/// Makes connections.
+/// Opens connections for the pool.
 pub(super) struct Connector {
     options: MysqlOptions,
     site: SiteName,
@@ -91,7 +91,7 @@ impl Connector {
     async fn open(&self) -> Result<Conn> {
         let encryption = self.options.encryption;
         if encryption != Encryption::Never {
-            // The driver takes the process's provider. Somebody may have chosen one before; it serves as well.
+            // The driver uses the process-wide crypto provider. If one is already installed, it works too.
             let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
             match Conn::new(self.options.encrypted().map_err(|why| self.site.unavailable(why))?).await {
                 Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer))
@@ -115,7 +115,7 @@ impl Connector {
     }
 }
 
-/// The oldest versions with all that is needed: `SKIP LOCKED`, and XA that survives a disconnect.
+/// Returns true if the version supports `SKIP LOCKED` and XA transactions that survive a disconnect.
 fn is_supported(flavor: Flavor, version: (u16, u16, u16)) -> bool {
     match flavor {
         Flavor::MariaDb => version >= (10, 6, 0),
@@ -123,14 +123,14 @@ fn is_supported(flavor: Flavor, version: (u16, u16, u16)) -> bool {
     }
 }
 
-/// Bytes of a value by which the server sorts: no column of an order is longer.
+/// The number of bytes of a value that the server sorts by (`max_sort_length`). No key or index column is longer.
 pub(super) const SORTED: usize = 4096;
 
 fn session(flavor: Flavor) -> String {
     let own = match flavor {
-        // It would make a join with a table of other types out of a long IN list.
+        // Otherwise the server converts a long IN list to a join with a table of different types.
         Flavor::MariaDb => ", SESSION in_predicate_conversion_threshold = 0",
-        // It would tell sizes and counters that are a day old.
+        // Otherwise the server reports table statistics that are up to a day old.
         Flavor::MySql => ", SESSION information_schema_stats_expiry = 0",
     };
     format!(
@@ -156,8 +156,8 @@ impl pool::Connector for Connector {
         if !is_supported(flavor, conn.server_version()) {
             return Err(self
                 .site
-                .unavailable(format!("its version {version} is too old"))
-                .hint("MariaDB 10.6 and MySQL 8.0.29, or later, will do."));
+                .unavailable(format!("server version {version} is not supported"))
+                .hint("Use MariaDB 10.6 or later, or MySQL 8.0.29 or later."));
         }
         conn.query_drop(session(flavor)).await.map_err(told)?;
         if let Some(owner) = &self.owner {

@@ -1,19 +1,21 @@
-//! DDL at a MySQL site: making the tables that hold copies, and changing them along with the definition.
+//! DDL at a MySQL site: creates the tables that hold replicas and alters them when the definition changes.
 //!
-//! The server carries DDL out at once, on a connection of its own, and it stays when the transaction is undone. So:
+//! The server runs DDL immediately, on a separate connection, and does not undo it when the transaction rolls back.
+//! Therefore:
 //!
-//! * What a change adds (a table, a column, an index) is added before the commit. If that does not come, it is left over: a table
-//!   without rows, a column that nobody names, an index whose name is not among the parts that count ([`super::system`]).
-//!   Left-over tables and columns give way to the next ones of the same number; left-over indexes are dropped when the transaction ends, or when
-//!   one of them gets into somebody's way ([`super::clash`]).
-//! * What a change takes away is taken away after the commit: indexes then, columns with the next change of the table.
-//! * What can be left alone, is: a column's name at the site is its number, and it may be NULL there, as Atoll checks NOT NULL itself.
+//! * New tables, columns and indexes are added before the commit. A rollback leaves them behind: an empty table, an
+//!   unused column, or an index that is not registered in the parts table ([`super::system`]). Leftover tables and
+//!   columns are replaced when their id is used again. Leftover indexes are dropped when the transaction ends or when
+//!   they reject a write ([`super::clash`]).
+//! * Indexes are dropped after the commit. Columns are dropped by the table's next change.
+//! * DDL is avoided where possible. A column is named after its id, and is nullable at the site because Atoll checks
+//!   NOT NULL itself.
 //!
-//! Keys, unique indexes and other indexes are carried to the site; defaults, CHECKs, NOT NULL and foreign keys are not: Atoll
-//! evaluates those once, for all copies, before a row gets there.
+//! Keys and indexes are created at the site. Defaults, CHECK constraints, NOT NULL and foreign keys are not: Atoll
+//! evaluates them once for all replicas before it sends a row.
 //!
-//! Invariant: whatever a committed definition needs is there before the commit and until the commit that drops it. An adopted table is looked
-//! at and never changed.
+//! Invariant: every object that a committed definition needs exists from before that commit until the commit that drops
+//! it. An adopted table is inspected but never altered.
 
 use super::adopt::{self, Found};
 use super::beginning::YEAR;
@@ -30,10 +32,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long, in seconds, dropping what is left over waits for those who use the table, before it is left for another time.
+/// How long, in seconds, dropping a leftover index waits for the table's lock before it is postponed.
 const PATIENCE: u32 = 2;
 
-/// How often it is looked whether an index does not count any more: a rollback may be under way.
+/// How many times to check whether an index has been unregistered. A rollback may still be in progress.
 const ATTEMPTS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -44,13 +46,13 @@ pub(super) struct Leftovers {
     when_undone: Vec<Spare>,
 }
 
-/// An index that may turn out not to count.
+/// An index that is dropped if it turns out not to be registered.
 #[derive(Clone)]
 struct Spare {
     fragment: FragmentId,
     relation: String,
     name: String,
-    /// What it was made as.
+    /// The uniqueness, id and columns that this transaction created it with. Empty for other indexes.
     shape: String,
 }
 
@@ -61,7 +63,7 @@ impl Spare {
 }
 
 impl Leftovers {
-    /// An index that does not count, however the transaction ends.
+    /// Schedules an unregistered index to be dropped after either commit or rollback.
     pub(super) fn found(&mut self, layout: &Layout, name: &str) {
         let spare = Spare::of(layout, name.into(), String::new());
         self.after_commit.push(spare.clone());
@@ -72,19 +74,19 @@ impl Leftovers {
         self.when_undone.iter().filter(move |spare| spare.relation == relation && !spare.shape.is_empty())
     }
 
-    /// The transaction is committed.
+    /// Drops the indexes that the commit made obsolete.
     pub(super) async fn clear(self, site: &Shared) {
         drop_indexes(site, self.after_commit).await;
     }
 
-    /// The transaction is undone.
+    /// Drops the indexes that the rollback left behind.
     pub(super) async fn undo(self, site: &Shared) {
         drop_indexes(site, self.when_undone).await;
     }
 
-    /// The transaction is being undone.
+    /// Runs `undo` in the background while the transaction rolls back.
     pub(super) fn undo_soon(self, site: &Arc<Shared>, link: Arc<Link>) {
-        // It holds the table until it is rolled back.
+        // The transaction holds the table's metadata lock until it is rolled back.
         drop(link);
         if !self.when_undone.is_empty()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
@@ -95,13 +97,13 @@ impl Leftovers {
     }
 }
 
-/// Drops indexes that do not count. If that does not work now, they are found when they are in the way.
+/// Drops unregistered indexes. An index that cannot be dropped now is detected again when it rejects a write.
 ///
-/// One that does count after all is left alone, as after a commit whose answer was lost.
+/// An index that is still registered is kept, for example after a commit whose response was lost.
 async fn drop_indexes(site: &Shared, indexes: Vec<Spare>) {
     for spare in indexes {
         if let Err(error) = drop_index(site, &spare).await {
-            tracing::debug!(site = site.name.0, %error, name = spare.name, "an index that does not count is left");
+            tracing::debug!(site = site.name.0, %error, name = spare.name, "could not drop leftover index");
         }
     }
 }
@@ -117,7 +119,7 @@ async fn drop_index(site: &Shared, spare: &Spare) -> Result<()> {
     Ok(())
 }
 
-/// Makes the copy's table, or lets it follow the definition.
+/// Creates the replica's table, or alters it to match the definition.
 pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&Table>) -> Result<()> {
     if layout.adopted {
         definitions::keep_adopted(&layout.relation, before, &layout.table)?;
@@ -125,7 +127,7 @@ pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&
     }
     inner.forget_reads();
     let link = inner.writer().await?;
-    // What cannot be held is refused before anything is done.
+    // Reject unsupported column types before making any change.
     for at in 0..layout.table.columns.len() {
         types::declared(&layout.table, at, link.flavor)?;
     }
@@ -136,13 +138,13 @@ pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&
     }
 }
 
-/// Runs DDL on a connection of its own, which ends no transaction.
+/// Runs DDL on a separate connection, so that its implicit commit does not end the transaction.
 async fn execute(inner: &Inner, layout: &Layout, command: &str) -> Result<()> {
     if inner.has_touched(layout) {
         let name = &layout.table.name;
-        return Err(Error::unsupported(format!("a change of table \"{name}\" in a transaction that has used it"))
-            .detail("A MySQL site changes a table's definition only when no transaction uses it.")
-            .hint("Commit first."));
+        return Err(Error::unsupported(format!("cannot alter table \"{name}\" in a transaction that has used it"))
+            .detail("A MySQL site can alter a table only while no transaction is using it.")
+            .hint("Commit the transaction first."));
     }
     let timeout = inner.patience().min(YEAR);
     let link = inner.site.control(&format!("SET SESSION lock_wait_timeout = {timeout}")).await?;
@@ -155,7 +157,7 @@ async fn execute(inner: &Inner, layout: &Layout, command: &str) -> Result<()> {
     })
 }
 
-/// Notes in the transaction that a table (`""`) or an index is to count. False: it does already.
+/// Registers the table (`""`) or an index as part of the transaction. Returns false if it is already registered.
 async fn count_in(inner: &Inner, link: &Link, layout: &Layout, part: &str) -> Result<bool> {
     let sql = format!(
         "INSERT INTO {} (fragment, part) VALUES ({}, {})",
@@ -171,7 +173,7 @@ async fn count_in(inner: &Inner, link: &Link, layout: &Layout, part: &str) -> Re
 }
 
 async fn make(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
-    // From here on, no other transaction makes this table.
+    // The registration prevents other transactions from creating this table.
     let fresh = count_in(inner, link, layout, "").await?;
     let found = adopt::columns(link, layout).await?;
     if !found.is_empty() {
@@ -179,10 +181,10 @@ async fn make(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
             check_empty(inner, link, layout).await?;
             return adopt::check(inner, link, layout).await;
         }
-        // The transaction itself must not use a table that it may have to drop.
+        // Use another connection, because the transaction must not use a table that it may have to drop.
         check_empty(inner, &inner.site.control("").await?, layout).await?;
         if is_as_declared(&found, layout) {
-            // Left over from a transaction that was undone, perhaps in part, by this one.
+            // The table is left over from a rollback, possibly this transaction's own rollback to a savepoint.
             drop_left_indexes(inner, layout).await?;
         } else {
             execute(inner, layout, &format!("DROP TABLE {}", layout.relation)).await?;
@@ -214,7 +216,7 @@ fn create(layout: &Layout, link: &Link) -> Result<String> {
     ))
 }
 
-/// Makes sure that the table of a new copy has no rows.
+/// Checks that the table of a new replica is empty.
 async fn check_empty(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
     let sql = format!("SELECT 1 FROM {} LIMIT 1 {}", layout.relation, link.flavor.shared());
     if link.text(&sql).await?.is_empty() {
@@ -223,7 +225,7 @@ async fn check_empty(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> 
     Err(definitions::holds_rows(&layout.relation, &inner.site.name))
 }
 
-/// Lets the table follow the definition; what goes, goes after the commit.
+/// Alters the table to match the definition. Nothing that the old definition needs is dropped before the commit.
 async fn alter(inner: &Inner, link: &Link, layout: &Layout, before: &Table) -> Result<()> {
     let table = &layout.table;
     definitions::keep_types(before, table)?;
@@ -233,7 +235,7 @@ async fn alter(inner: &Inner, link: &Link, layout: &Layout, before: &Table) -> R
     if !added.is_empty() {
         let found = adopt::columns(link, layout).await?;
         let mut actions = vec![];
-        // Columns that neither definition knows are left over; one of them may have the number of a new one.
+        // Drop leftover columns, which are not in the old definition. One of them may have the id of a new column.
         let known = |name: &str| before.columns.iter().any(|c| layout.site_name(c) == name);
         let left = found.keys().filter(|name| !known(name));
         actions.extend(left.map(|name| format!("DROP COLUMN {}", quote(name))));
@@ -259,7 +261,7 @@ fn add_column(layout: &Layout, at: usize, link: &Link) -> Result<String> {
         let missing = match &column.missing {
             atoll_model::Value::Bool(v) => u8::from(*v).to_string(),
             atoll_model::Value::Bytea(bytes) => format!("({})", hexadecimal(bytes)),
-            // As the server writes it, in UTC.
+            // Use the server's format: UTC without an offset.
             atoll_model::Value::TimestampTz(_) => literal(missing.trim_end_matches("+00")),
             atoll_model::Value::Text(v) => characters(v),
             atoll_model::Value::Array(_) => characters(&missing),
@@ -270,12 +272,13 @@ fn add_column(layout: &Layout, at: usize, link: &Link) -> Result<String> {
     Ok(format!("ADD COLUMN {} {ty} NULL{default} COMMENT {}", layout.column(at), literal(&column.name)))
 }
 
-/// A text as an expression. MySQL keeps that as it prints it, with quotes that it could not read again in the session's mode.
+/// Returns an SQL expression for a string, encoded in hexadecimal. MySQL stores a default in printed form, and could
+/// not parse its own quote escapes in the session's SQL mode.
 fn characters(text: &str) -> String {
     format!("(CONVERT({} USING utf8mb4))", hexadecimal(text.as_bytes()))
 }
 
-/// Fills a new index from the rows that are there.
+/// Builds a new index from the existing rows.
 pub(super) async fn build_index(inner: &Arc<Inner>, layout: &Layout, index: IndexId) -> Result<()> {
     let definition = definitions::new_index(&layout.table, index, layout.adopted.then_some(&layout.relation))?;
     inner.forget_reads();
@@ -293,7 +296,7 @@ pub(super) async fn build_index(inner: &Arc<Inner>, layout: &Layout, index: Inde
     }
 }
 
-/// Declares columns of a new index with the length that an index can hold.
+/// Changes the columns of a new index to types that are short enough to be indexed.
 async fn confine(inner: &Inner, link: &Link, layout: &Layout, index: IndexId) -> Result<()> {
     let found = adopt::columns(link, layout).await?;
     let mut actions = vec![];
@@ -321,12 +324,12 @@ async fn confine(inner: &Inner, link: &Link, layout: &Layout, index: IndexId) ->
     })
 }
 
-/// Makes an index under a name that none has had, and lets it count.
+/// Creates an index under a name that has never been used, and registers it.
 async fn add_index(inner: &Inner, link: &Link, layout: &Layout, index: &Index) -> Result<()> {
     let columns = layout.list(&layout.order(Some(index.id))?);
     let unique = if index.unique { "UNIQUE " } else { "" };
     let shape = format!("{unique}i{} ({columns})", index.id);
-    // This transaction may have made it, and then undone that.
+    // This transaction may already have created the index and then rolled back to a savepoint.
     let known = inner.leftovers.lock().made(&layout.relation).find(|spare| spare.shape == shape).cloned();
     if let Some(spare) = known {
         return count_in(inner, link, layout, &spare.name).await.map(|_| ());
@@ -339,7 +342,7 @@ async fn add_index(inner: &Inner, link: &Link, layout: &Layout, index: &Index) -
     count_in(inner, link, layout, &name).await.map(|_| ())
 }
 
-/// Lets an index not count any more, from the commit on.
+/// Unregisters an index. It is dropped after the commit.
 async fn discount_index(inner: &Inner, link: &Link, layout: &Layout, index: IndexId) -> Result<()> {
     let parts = &inner.site.system.parts;
     let these = format!("fragment = {} AND part LIKE 'i{index}|_%' ESCAPE '|'", layout.fragment.0);
@@ -350,7 +353,7 @@ async fn discount_index(inner: &Inner, link: &Link, layout: &Layout, index: Inde
     Ok(())
 }
 
-/// Drops the indexes of a left-over table that this transaction has not made.
+/// Drops the indexes of a leftover table, except those that this transaction created.
 async fn drop_left_indexes(inner: &Inner, layout: &Layout) -> Result<()> {
     let sql = format!(
         "SELECT DISTINCT INDEX_NAME FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} \
@@ -368,7 +371,7 @@ async fn drop_left_indexes(inner: &Inner, layout: &Layout) -> Result<()> {
     execute(inner, layout, &format!("ALTER TABLE {} {}", layout.relation, actions.join(", "))).await
 }
 
-/// Whether the columns are exactly those that Atoll would declare.
+/// Returns true if the site's columns are exactly those that Atoll would create.
 fn is_as_declared(found: &HashMap<String, Found>, layout: &Layout) -> bool {
     found.len() == layout.table.columns.len()
         && layout.table.columns.iter().enumerate().all(|(at, column)| {

@@ -1,7 +1,8 @@
-//! Digests computed by the server.
+//! Computes replica digests on the server.
 //!
-//! Invariant: a column whose text could be another one than Atoll's (see [`atoll_ports::digest`]) is not looked at here, and a row whose text the
-//! server cannot make spoils the digest: the whole range is read instead.
+//! Invariant: the server computes a digest only if its text form of every column equals Atoll's (see
+//! [`atoll_ports::digest`]). A row that the server cannot convert to text invalidates the digest. In both cases the
+//! caller reads the whole range instead.
 
 use super::branch::{Inner, Reading};
 use super::layout::Layout;
@@ -12,11 +13,11 @@ use atoll_ports::digest::{Digest, HASH_DIGITS};
 use atoll_ports::site::KeyRange;
 use std::sync::Arc;
 
-/// Zeros of the number that stands for the hash of a row without one, which no sum of hashes reaches. The server makes NULL of a
-/// text that is longer than its `max_allowed_packet`, and of numbers that are no boolean.
+/// The number of zeros in the sentinel that replaces a NULL row hash. No sum of real hashes is that large. The hash is
+/// NULL if a row's text exceeds `max_allowed_packet` or a boolean column holds a number other than 0 or 1.
 const SPOILT_ZEROS: usize = 30;
 
-/// The digest of a range of the key; `None`: the range has to be read.
+/// Returns the digest of a key range, or `None` if the caller has to read the range.
 pub(super) async fn of_range(inner: &Arc<Inner>, layout: &Layout, range: &KeyRange) -> Result<Option<Digest>> {
     let Some(canonical) = canonical(layout) else { return Ok(None) };
     let (link, reading) = inner.reader(&[layout]).await?;
@@ -38,11 +39,11 @@ pub(super) async fn of_range(inner: &Arc<Inner>, layout: &Layout, range: &KeyRan
     Ok(string(row, 1).parse().ok().filter(|sum: &u128| *sum <= most).map(|sum| Digest { rows, sum }))
 }
 
-/// The canonical text of a row, as an expression.
+/// Returns an SQL expression for the canonical text of a row.
 fn canonical(layout: &Layout) -> Option<String> {
     let piece = |at: usize| {
         let (column, text) = (layout.column(at), text_of(layout.ty(at), &layout.column(at))?);
-        // As bytes, texts of any collations go together.
+        // Casting to binary allows concatenating text of different collations.
         Some(format!(
             "CASE WHEN {column} IS NULL THEN 'N' ELSE CONCAT(LENGTH({text}), ':', CAST({text} AS BINARY)) END"
         ))
@@ -51,12 +52,12 @@ fn canonical(layout: &Layout) -> Option<String> {
     Some(format!("CONCAT({})", pieces?.join(", ")))
 }
 
-/// The text of a value that is not NULL, as Atoll writes it.
+/// Returns an SQL expression that formats a non-NULL value as Atoll does.
 fn text_of(ty: &SqlType, column: &str) -> Option<String> {
     let utf8 = format!("CONVERT({column} USING utf8mb4)");
-    // Of a text with a point.
+    // The text must contain a decimal point.
     let without_zeros = |text: &str| format!("TRIM(TRAILING '.' FROM TRIM(TRAILING '0' FROM CAST({text} AS CHAR)))");
-    // With all digits of a second, however many the column has.
+    // Use six fractional digits, regardless of the column's precision.
     let moment = |ty: &str| without_zeros(&format!("CAST({column} AS {ty}(6))"));
     Some(match ty {
         SqlType::Bool => format!("(CASE {column} WHEN 1 THEN 't' WHEN 0 THEN 'f' END)"),
@@ -73,7 +74,7 @@ fn text_of(ty: &SqlType, column: &str) -> Option<String> {
         SqlType::Char(_) => format!("TRIM(TRAILING ' ' FROM {utf8})"),
         SqlType::Uuid => format!("LOWER({utf8})"),
         SqlType::Bytea => format!("CONCAT('\\x', LOWER(HEX({column})))"),
-        // The server's text of a float is not exact, and an array, which is a text there, can be written in several ways.
+        // The server's text form of a float is inexact. An array is stored as text, which has several equivalent forms.
         SqlType::Float4 | SqlType::Float8 | SqlType::Array(_) => return None,
     })
 }

@@ -1,13 +1,14 @@
-//! What a MySQL or MariaDB server says, as Atoll's errors.
+//! Converts MySQL and MariaDB errors to Atoll's errors.
 //!
-//! Invariant: an error of the server becomes the kind that Atoll has for it, by its number, and keeps its message; a connection that breaks
-//! is `SiteUnavailable`, and what that means for a commit under way is for the caller to say, who knows what it had sent.
+//! Invariant: a server error keeps its message, and its error number determines its kind. A broken connection becomes
+//! `SiteUnavailable`. The caller decides what that means for a commit in progress, because that depends on what was
+//! sent.
 
 use crate::site::name::SiteName;
 use atoll_model::{Error, ErrorKind};
 use mysql_async::{DriverError, ServerError};
 
-/// Numbers of errors that are looked at elsewhere.
+/// Error numbers that the code refers to by name.
 pub(super) mod number {
     pub(in crate::site::mysql) const ACCESS_DENIED: u16 = 1045;
     pub(in crate::site::mysql) const NO_SUCH_DATABASE: u16 = 1049;
@@ -18,7 +19,7 @@ pub(super) mod number {
 }
 
 impl SiteName {
-    /// Any error of the driver.
+    /// Converts a driver error.
     pub(super) fn mysql(&self, error: mysql_async::Error) -> Error {
         match error {
             mysql_async::Error::Server(server) => self.mysql_server(&server),
@@ -26,7 +27,7 @@ impl SiteName {
         }
     }
 
-    /// An error of a connection that was being made.
+    /// Converts an error that occurred while connecting.
     pub(super) fn mysql_refused(&self, error: mysql_async::Error) -> Error {
         match error {
             mysql_async::Error::Server(server) if kind(server.code) == Some(ErrorKind::TooManyConnections) => {
@@ -34,7 +35,7 @@ impl SiteName {
             }
             mysql_async::Error::Server(server) => self
                 .unavailable(&server.message)
-                .detail(format!("The site answered with error {} (SQLSTATE {}).", server.code, server.state)),
+                .detail(format!("The site returned error {} (SQLSTATE {}).", server.code, server.state)),
             mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer) => {
                 self.unavailable("the server does not support TLS")
             }
@@ -48,35 +49,34 @@ impl SiteName {
             Some(kind) => kind,
             None => {
                 return Error::internal(format!(
-                    "site \"{}\" refused with error {} (SQLSTATE {}): {}",
+                    "site \"{}\" returned error {} (SQLSTATE {}): {}",
                     self.0, server.code, server.state, server.message
                 ));
             }
         };
         let error = Error::new(kind, server.message.clone()).detail(format!("At site \"{}\".", self.0));
         match (kind, key_of(&server.message)) {
-            _ if server.code == number::TOO_MANY_STATEMENTS => {
-                error.hint("Raise max_prepared_stmt_count of that server: it counts those of all its clients.")
-            }
+            _ if server.code == number::TOO_MANY_STATEMENTS => error
+                .hint("Increase max_prepared_stmt_count on that server. The limit is shared by all of its clients."),
             (ErrorKind::UniqueViolation, Some(key)) => error.constraint(key),
             _ => error,
         }
     }
 }
 
-/// The index that an error about a duplicate names: `… for key 'table.index'`, or without the table.
+/// Extracts the index name from a duplicate key message: `… for key 'table.index'`. The table name is optional.
 fn key_of(message: &str) -> Option<&str> {
     let key = message.strip_suffix('\'')?.rsplit('\'').next()?;
     Some(key.rsplit('.').next().unwrap_or(key))
 }
 
-/// Atoll's kind for the number of an error.
+/// Maps a MySQL error number to an error kind.
 fn kind(code: u16) -> Option<ErrorKind> {
     Some(match code {
         number::DUPLICATE_KEY | 1586 => ErrorKind::UniqueViolation,
         1205 | 3572 => ErrorKind::LockTimeout,
         1213 | 1614 => ErrorKind::Deadlock,
-        // A row has changed since the snapshot; a transaction that was rolled back; a table that has changed.
+        // A row changed since the snapshot, the transaction was rolled back, or a table definition changed.
         1020 | 1402 | 1412 | 1613 | 1615 => ErrorKind::SerializationFailure,
         1399 => ErrorKind::InFailedTransaction,
         number::XA_UNKNOWN => ErrorKind::UndefinedObject,
@@ -100,7 +100,7 @@ fn kind(code: u16) -> Option<ErrorKind> {
         1037 | 1038 | 1041 | 1206 => ErrorKind::OutOfMemory,
         1071 | 1118 | 1153 | 1390 | number::TOO_MANY_STATEMENTS => ErrorKind::ProgramLimit,
         number::INTERRUPTED | 1969 | 3024 => ErrorKind::QueryCanceled,
-        // The server ends the connection, or itself.
+        // The server is closing the connection or shutting down.
         1053 | 1080 | 1152 | 1158..=1161 | 1184 | 1927 | 4031 => ErrorKind::SiteUnavailable,
         _ => return None,
     })

@@ -1,8 +1,8 @@
-//! A copy of a fragment as a table of the site: its name there, and the text of the statements on it.
+//! Maps a replica to a table at the site, and builds SQL fragments for that table.
 //!
-//! A copy that Atoll has made is the table `f<fragment id>`, and its columns are `c<column id>`: ids are never reused by definitions that are
-//! in force, so no rename has to reach the site, whose DDL could not be undone with the transaction. Comments of the table and
-//! of its columns say what they are. An adopted copy keeps its names, and nothing ever drops or changes it.
+//! A table that Atoll creates is named `f<fragment id>`, and its columns `c<column id>`. Committed definitions never
+//! reuse ids, so a rename needs no DDL at the site, where it could not be rolled back. Table and column comments record
+//! the user's names. An adopted table keeps its names and is never altered or dropped.
 
 use super::types;
 use crate::site::columns;
@@ -14,50 +14,50 @@ use atoll_ports::site::Replica;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-/// A copy at the site.
+/// The table that stores a replica at the site.
 pub(super) struct Layout {
     pub(super) table: Arc<Table>,
     pub(super) fragment: FragmentId,
-    /// The database that it is in, and its name there.
+    /// The database that contains the table.
     pub(super) schema: String,
     pub(super) name: String,
-    /// It was there before.
+    /// True if the table was adopted, not created by Atoll.
     pub(super) adopted: bool,
-    /// Database and name, as statements have them.
+    /// The quoted, qualified table name.
     pub(super) relation: String,
-    /// All columns, as statements have them.
+    /// The quoted names of all columns, separated by commas.
     pub(super) columns: String,
-    /// Positions of the key's columns.
+    /// The positions of the key columns.
     pub(super) key: Vec<usize>,
 }
 
-/// An identifier in a statement.
+/// Quotes an identifier.
 pub(super) fn quote(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
-/// A string constant in a statement: backslashes are nothing special in Atoll's sessions.
+/// Quotes a string literal. Backslashes are not escapes in Atoll's sessions.
 pub(super) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Bytes, as a statement has them.
+/// Formats bytes as a hexadecimal literal.
 pub(super) fn hexadecimal(bytes: &[u8]) -> String {
     let mut text = String::from("X'");
     for byte in bytes {
-        // Writing to a text does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{byte:02x}");
     }
     text + "'"
 }
 
-/// The name of the table that holds a fragment.
+/// Returns the name of the table that holds a fragment.
 pub(super) fn table_name(fragment: FragmentId) -> String {
     format!("f{fragment}")
 }
 
 impl Layout {
-    /// The layout of a copy; `schema` is where Atoll makes its tables.
+    /// Creates the layout of a replica. `schema` is the database in which Atoll creates its tables.
     pub(super) fn new(at: &Replica, schema: &str) -> Result<Self> {
         let table = at.table.clone();
         let adopted = table.fragments.iter().find(|f| f.id == at.fragment).and_then(|f| f.adopted.get(&at.site));
@@ -68,7 +68,7 @@ impl Layout {
         };
         let key = table.key_positions();
         if key.len() != table.key.len() || key.is_empty() {
-            return Err(Error::internal(format!("table \"{}\" has lost its key", table.name)));
+            return Err(Error::internal(format!("key columns of table \"{}\" are missing", table.name)));
         }
         let mut layout = Layout {
             relation: format!("{}.{}", quote(schema), quote(name)),
@@ -84,40 +84,40 @@ impl Layout {
         Ok(layout)
     }
 
-    /// The type of the column at a position.
+    /// Returns the type of the column at a position.
     pub(super) fn ty(&self, at: usize) -> &SqlType {
         &self.table.columns[at].ty
     }
 
-    /// The types of all columns.
+    /// Returns the types of all columns.
     pub(super) fn types(&self) -> impl Iterator<Item = &SqlType> {
         self.table.columns.iter().map(|column| &column.ty)
     }
 
-    /// The site's name of a column.
+    /// Returns a column's name at the site.
     pub(super) fn site_name(&self, column: &Column) -> String {
         if self.adopted { column.name.clone() } else { format!("c{}", column.id) }
     }
 
-    /// The name of the column at a position, as statements have it.
+    /// Returns the quoted name of the column at a position.
     pub(super) fn column(&self, at: usize) -> String {
         quote(&self.site_name(&self.table.columns[at]))
     }
 
-    /// Columns as statements have them.
+    /// Returns a comma-separated list of quoted column names.
     pub(super) fn list(&self, positions: &[usize]) -> String {
         positions.iter().map(|at| self.column(*at)).collect::<Vec<_>>().join(", ")
     }
 
-    /// Positions of the columns of an order: the key's, or an index's.
+    /// Returns the column positions of an index, or of the key if `index` is `None`.
     pub(super) fn order(&self, index: Option<IndexId>) -> Result<Vec<usize>> {
         orders::positions(&self.table, index)
     }
 
-    /// A parameter that is compared with the column at a position.
+    /// Returns the placeholder for a parameter that is compared with the column at a position.
     pub(super) fn compared(&self, at: usize) -> String {
         match self.ty(at) {
-            // A decimal would otherwise be compared with the text of a number as a floating-point number.
+            // Without the cast, the server would compare a decimal and a string as floating-point numbers.
             SqlType::Numeric(limits) => {
                 let (precision, scale) = limits.map_or((38, atoll_model::UNCONSTRAINED_SCALE), |(p, s)| (p, s));
                 format!("CAST(? AS DECIMAL({precision},{scale}))")
@@ -126,13 +126,13 @@ impl Layout {
         }
     }
 
-    /// The condition that columns have the values of parameters.
+    /// Returns a condition that each of the columns equals a parameter.
     pub(super) fn equal(&self, positions: &[usize]) -> String {
         let equal = positions.iter().map(|at| format!("{} = {}", self.column(*at), self.compared(*at)));
         equal.collect::<Vec<_>>().join(" AND ")
     }
 
-    /// The condition that the key is one of so many. In this form the server looks each of them up.
+    /// Returns a condition that matches any of `count` keys, in a form that the server executes as index lookups.
     pub(super) fn one_of(&self, count: usize) -> String {
         if let [at] = self.key[..] {
             return format!("{} IN ({})", self.column(at), vec![self.compared(at); count].join(", "));
@@ -140,18 +140,20 @@ impl Layout {
         vec![format!("({})", self.equal(&self.key)); count].join(" OR ")
     }
 
-    /// How a statement that locks is kept from going through the whole table, running into the locks of others.
+    /// Returns the index hint that prevents a locking statement from scanning the table and blocking on unrelated row
+    /// locks.
     pub(super) fn by_key(&self) -> &'static str {
-        // An adopted table may have its key elsewhere; there, statements name one key each, which the server looks up.
+        // An adopted table's key may not be its primary key. Statements on it name a single key, which needs no hint.
         if self.adopted { "" } else { " FORCE INDEX (PRIMARY)" }
     }
 
-    /// How many rows a statement may name by their keys.
+    /// Returns how many keys one statement may name.
     pub(super) fn keys_at_once(&self, most: usize) -> usize {
         if self.adopted { 1 } else { most }
     }
 
-    /// The order of an index of the site, by its name there; `None`: not one of the definition's.
+    /// Maps an index name at the site to the key (`Some(None)`) or an index. Returns `None` if it is not in the
+    /// definition.
     pub(super) fn order_of(&self, site_name: &str) -> Option<Option<IndexId>> {
         if site_name == "PRIMARY" {
             return Some(None);
@@ -160,7 +162,7 @@ impl Layout {
         self.table.indexes.iter().find(|i| of(i.id)).map(|i| Some(i.id))
     }
 
-    /// The table's own name of an order's constraint.
+    /// Returns the user's name for the primary key constraint or an index.
     pub(super) fn constraint(&self, index: Option<IndexId>) -> Option<String> {
         match index {
             None => self.table.primary_key.clone(),
@@ -168,7 +170,7 @@ impl Layout {
         }
     }
 
-    /// The Arrow schema of some columns.
+    /// Returns the Arrow schema of the given columns.
     pub(super) fn arrow(&self, positions: &[usize]) -> SchemaRef {
         columns::schema(positions.iter().map(|at| {
             let column = &self.table.columns[*at];
@@ -176,7 +178,8 @@ impl Layout {
         }))
     }
 
-    /// Whether the site must be asked about how it compares the column: it is text of an adopted table.
+    /// Returns true if the column is text in an adopted table, so that its collation is not known without querying the
+    /// site.
     pub(super) fn is_collated(&self, at: usize) -> bool {
         self.adopted && types::is_text(self.ty(at))
     }
@@ -192,12 +195,12 @@ impl Dialect for Layout {
     }
 
     fn ordered(&self, at: usize) -> String {
-        // Every column of an order is declared, or was found to be, with the collation that is wanted.
+        // Every key or index column was created with the required collation or verified to have it.
         self.column(at)
     }
 
     fn is_comparable(&self, at: usize) -> bool {
-        // A text of an adopted table may have any collation.
+        // A text column of an adopted table may have any collation.
         !self.is_collated(at) && !matches!(self.ty(at), SqlType::Json | SqlType::Jsonb | SqlType::Array(_))
     }
 

@@ -1,10 +1,14 @@
-//! A connection of a site with a transaction on it.
+//! A connection to a site and the transaction that is open on it.
 //!
-//! Invariants: a connection goes back to its pool only when no transaction is open on it. One whose statement was given up before its answer
-//! came is killed at the server and closed, so that the statement ends and its locks go, and serves nobody meanwhile: the driver would take what is left of that answer for
-//! the next one. One with a prepared transaction is closed. A command that was put off goes ahead of the
-//! next statement; if it fails, so does that statement and every later one: nothing is ever executed outside of the transaction
-//! that it was meant for.
+//! Invariants:
+//!
+//! * A connection returns to its pool only if it has no open transaction.
+//! * If a statement is abandoned before its response arrives, the connection is killed on the server and closed. This
+//!   ends the statement and releases its locks. The connection is not used in the meantime, because the driver would
+//!   mistake the rest of that response for the next one.
+//! * A connection with a prepared transaction is closed, not reused.
+//! * Deferred commands run before the next statement. If one fails, that statement and all later ones fail, so nothing
+//!   ever runs outside the intended transaction.
 
 use super::connection::{Flavor, Lease, PacketLimit, Pool};
 use super::error::number;
@@ -22,36 +26,37 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How long a statement that nobody waits for any more may take to be killed.
+/// The timeout for killing an abandoned statement.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a rollback may take before the connection is given up instead.
+/// The timeout of a rollback, after which the connection is closed instead.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What kind of transaction it is.
+/// The kind of transaction on a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
-    /// None: each statement for itself.
+    /// No transaction: each statement commits by itself.
     Single,
-    /// One that only reads.
+    /// A read-only transaction.
     Reading,
-    /// An XA transaction of this name, which can be prepared.
+    /// An XA transaction with this XID, which can be prepared.
     Xa(String),
 }
 
-/// Who reads an answer while it comes.
+/// Receives the rows of a result as they arrive.
 pub(super) trait Reader: Send {
-    /// Takes a row.
+    /// Processes one row.
     fn take(&mut self, row: Row) -> Result<()>;
 
-    /// Waits until there is room for another one, but not for long while somebody waits for the connection. False: no more is wanted.
+    /// Waits until there is room for another row, but only briefly if other statements are waiting for the connection.
+    /// Returns false if no more rows are wanted.
     fn room(&mut self, queue: &Queue) -> impl Future<Output = bool> + Send;
 
-    /// Waits until no more is wanted.
+    /// Completes when no more rows are wanted.
     fn given_up(&self) -> impl Future<Output = ()> + Send;
 }
 
-/// Statements that wait for the connection.
+/// Counts the statements that are waiting for the connection.
 #[derive(Default)]
 pub(super) struct Queue {
     length: AtomicUsize,
@@ -59,18 +64,18 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Whether there are any.
+    /// Returns true if any statement is waiting.
     pub(super) fn is_waiting(&self) -> bool {
         self.length.load(Ordering::Acquire) > 0
     }
 
-    /// Waits for the next one.
+    /// Completes when another statement starts waiting.
     pub(super) async fn grown(&self) {
         self.grown.notified().await;
     }
 }
 
-/// One of those who wait.
+/// Counts one waiting statement until it is dropped.
 struct Waiting<'a>(&'a Queue);
 
 impl<'a> Waiting<'a> {
@@ -87,38 +92,38 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// A connection with a transaction on it.
+/// A connection and the transaction that is open on it.
 pub(super) struct Link {
     lease: tokio::sync::Mutex<Option<Lease>>,
     queue: Queue,
     site: SiteName,
-    /// For killing the connection.
+    /// The pool of control connections, used to kill this connection.
     control: Arc<Pool>,
     pub(super) kind: Kind,
     pub(super) flavor: Flavor,
     pub(super) id: u32,
     timeout_ends_all: bool,
-    /// Bytes of a statement at most, with its parameters.
+    /// The maximum size of a statement in bytes, including its parameters.
     pub(super) max_packet: usize,
     pub(super) packet_limit: PacketLimit,
-    /// Commands that go ahead of the next statement.
+    /// Deferred commands, which run before the next statement.
     queued: Mutex<String>,
-    /// Why nothing can be done with it any more.
+    /// The error that made the link unusable.
     spoilt: Mutex<Option<Error>>,
-    /// A transaction is open.
+    /// True if a transaction is open.
     open: AtomicBool,
-    /// It is prepared: it must not be rolled back, and survives the connection.
+    /// True if the transaction is prepared. It must then not be rolled back, and it survives a disconnect.
     prepared: AtomicBool,
-    /// Statements whose answers are waited for.
+    /// The number of statements awaiting a response.
     under_way: AtomicUsize,
-    /// Somebody stopped waiting for an answer.
+    /// True if a statement was abandoned before its response arrived.
     abandoned: AtomicBool,
-    /// Kept until the server has rolled back.
+    /// Held until the server has completed the rollback.
     rollback: Mutex<Option<Rollback>>,
 }
 
 impl Link {
-    /// Begins a transaction with these commands.
+    /// Creates a link. The `begin` commands are deferred until the first statement.
     pub(super) fn begin(lease: Lease, site: SiteName, control: Arc<Pool>, kind: Kind, begin: &str) -> Self {
         Link {
             site,
@@ -141,7 +146,7 @@ impl Link {
         }
     }
 
-    /// Puts commands off to the next statement.
+    /// Defers commands until the next statement.
     pub(super) fn queue(&self, commands: &str) {
         let mut queued = self.queued.lock();
         if !queued.is_empty() {
@@ -150,24 +155,25 @@ impl Link {
         queued.push_str(commands);
     }
 
-    /// Runs commands to their end.
+    /// Runs commands and waits for them to complete.
     pub(super) async fn execute(&self, commands: &str) -> Result<()> {
         self.queue(commands);
         self.with(async |_| Ok(())).await
     }
 
-    /// Runs what was put off.
+    /// Runs the deferred commands.
     pub(super) async fn flush(&self) -> Result<()> {
         self.with(async |_| Ok(())).await
     }
 
-    /// Runs a statement that will come again, and gives its rows.
+    /// Runs a query as a cached prepared statement and returns its rows.
     pub(super) async fn query(&self, sql: &str, params: Params) -> Result<Vec<Row>> {
         self.check_size(sql, &params)?;
         self.with(async |conn| conn.exec(sql, params.into_driver()).await).await
     }
 
-    /// As [`Link::query`], with the rows given to a function, one at a time. They are read to their end, also after a failure of it.
+    /// Like [`Link::query`], but passes each row to a callback. If the callback fails, the remaining rows are read and
+    /// discarded.
     pub(super) async fn each(
         &self,
         sql: &str,
@@ -189,7 +195,7 @@ impl Link {
         wrong.map_or(Ok(()), Err)
     }
 
-    /// Runs a statement whose rows are read while they come. If no more are wanted, the server is told to stop.
+    /// Runs a query and passes its rows to `reader` as they arrive. Cancels the query if no more rows are wanted.
     pub(super) async fn stream(&self, sql: &str, reader: &mut impl Reader) -> Result<()> {
         self.check_size(sql, &Params::none())?;
         let mut wrong = None;
@@ -215,14 +221,16 @@ impl Link {
                     }
                 },
             }
-            // Should the statement have ended before it was interrupted, that is for the next command, which takes no harm from it.
+            // If the statement ended before the interrupt arrived, the next command receives it. A ping absorbs it
+            // harmlessly.
             if stopped { conn.ping().await } else { Ok(()) }
         })
         .await?;
         wrong.map_or(Ok(()), Err)
     }
 
-    /// Waits for the server, and tells it to stop when no more is wanted; its last word is waited for all the same.
+    /// Waits for the server's response. If the reader is abandoned meanwhile, interrupts the statement and keeps
+    /// waiting.
     async fn unless_given_up<T>(
         &self,
         reader: &impl Reader,
@@ -242,10 +250,10 @@ impl Link {
         }
     }
 
-    /// Has the server end the statement that is under way, and nothing else.
+    /// Cancels the running statement without ending the transaction.
     async fn interrupt(&self) {
         let interrupting = async {
-            // If nobody can be told, the answer is read to its end.
+            // Without a control connection, the result is read to its end.
             if let Ok(mut lease) = self.control.get().await {
                 let _ = lease.conn.query_drop(format!("KILL QUERY {}", self.id)).await;
             }
@@ -253,30 +261,30 @@ impl Link {
         let _ = tokio::time::timeout(KILL_TIMEOUT, interrupting).await;
     }
 
-    /// As [`Link::query`], for a statement that returns nothing: the number of rows touched.
+    /// Like [`Link::query`], but returns the number of affected rows.
     pub(super) async fn change(&self, sql: &str, params: Params) -> Result<u64> {
         self.check_size(sql, &params)?;
         self.with(async |conn| Ok(conn.exec_iter(sql, params.into_driver()).await?.affected_rows())).await
     }
 
-    /// As [`Link::query`], for a statement that cannot be prepared.
+    /// Like [`Link::query`], but uses the text protocol, for statements that cannot be prepared.
     pub(super) async fn text(&self, sql: &str) -> Result<Vec<Row>> {
         self.with(async |conn| conn.query(sql).await).await
     }
 
-    /// A statement that is too large would cost the connection.
+    /// Rejects an oversized statement, which would make the server close the connection.
     fn check_size(&self, sql: &str, params: &Params) -> Result<()> {
         if sql.len() + params.size() <= self.max_packet {
             return Ok(());
         }
         // The limit may have been raised since this connection was opened. The next transaction gets a new one.
         self.packet_limit.store(0, Ordering::Relaxed);
-        Err(Error::new(ErrorKind::ProgramLimit, format!("a row is too large for site \"{}\"", self.site.0))
-            .detail(format!("It takes packets of {} bytes.", self.max_packet))
-            .hint("Raise max_allowed_packet of that server."))
+        Err(Error::new(ErrorKind::ProgramLimit, format!("row is too large for site \"{}\"", self.site.0))
+            .detail(format!("The site accepts packets of at most {} bytes.", self.max_packet))
+            .hint("Increase max_allowed_packet on that server."))
     }
 
-    /// Does something with the connection, after what was put off.
+    /// Runs the deferred commands, then calls `run` with the connection.
     async fn with<T>(&self, run: impl AsyncFnOnce(&mut Conn) -> Result<T, mysql_async::Error>) -> Result<T> {
         self.watched(async {
             let mut lease = match self.lease.try_lock() {
@@ -290,7 +298,8 @@ impl Link {
                 return Err(error);
             }
             let Some(lease) = lease.as_mut() else { return Err(ended()) };
-            // Had the connection been lost, it would be spoilt. So a statement was given up, perhaps as the site does not answer.
+            // A lost connection would already have poisoned the link. A statement was therefore abandoned, possibly
+            // because the site is not responding.
             if lease.conn.is_disconnected() {
                 let why = || self.control.down().unwrap_or_else(|| given_up(&self.site));
                 return Err(self.spoilt.lock().get_or_insert_with(why).clone());
@@ -308,7 +317,7 @@ impl Link {
         .await
     }
 
-    /// An error of this connection.
+    /// Converts a driver error, and poisons the link if the error ended the connection or the transaction.
     fn failed(&self, error: mysql_async::Error) -> Error {
         let lost = !matches!(error, mysql_async::Error::Server(_));
         let told = self.site.mysql(error);
@@ -326,7 +335,8 @@ impl Link {
         told
     }
 
-    /// Waits for an answer, and remembers should that be given up. It is given up if the site does not answer others either.
+    /// Waits for a response, and marks the link as abandoned if the wait is cancelled. The wait fails if the site also
+    /// stops responding on other connections.
     async fn watched<T>(&self, answer: impl Future<Output = Result<T>>) -> Result<T> {
         let mut watch = Watch { link: self, answered: false };
         self.under_way.fetch_add(1, Ordering::Relaxed);
@@ -337,19 +347,19 @@ impl Link {
         answer
     }
 
-    /// Nothing is left to roll back.
+    /// Records that the transaction has ended, so no rollback is needed.
     pub(super) fn ended(&self) {
         self.open.store(false, Ordering::Relaxed);
         self.prepared.store(false, Ordering::Relaxed);
     }
 
-    /// From now on only [`Site::finish`](atoll_ports::site::Site::finish) ends the transaction.
+    /// Marks the transaction as prepared. Only [`Site::finish`](atoll_ports::site::Site::finish) can end it afterwards.
     pub(super) fn is_prepared(&self) {
         self.open.store(false, Ordering::Relaxed);
         self.prepared.store(true, Ordering::Relaxed);
     }
 
-    /// Rolls back, without waiting. Scans that still hold the link will fail.
+    /// Starts a rollback without waiting for it. Scans that still hold the link will fail.
     pub(super) fn rollback(&self) {
         if !self.open.load(Ordering::Relaxed) {
             return;
@@ -357,7 +367,7 @@ impl Link {
         self.spoilt.lock().get_or_insert_with(ended);
         let busy = self.under_way.load(Ordering::Relaxed) > 0;
         if busy && self.kind == Kind::Reading {
-            // It holds no locks; what is under way ends first, and then the transaction with the link.
+            // The transaction holds no locks. Let the running statement finish; dropping the link ends the transaction.
             return;
         }
         if busy {
@@ -370,7 +380,7 @@ impl Link {
         }
     }
 
-    /// The same for a transaction that may have locks.
+    /// Like [`Link::rollback`], but tracks the rollback in `rollbacks` if the transaction may hold locks.
     pub(super) fn rollback_among(&self, rollbacks: &Rollbacks) {
         if matches!(self.kind, Kind::Xa(_)) && self.open.load(Ordering::Relaxed) {
             *self.rollback.lock() = Some(rollbacks.begin());
@@ -378,7 +388,7 @@ impl Link {
         self.rollback();
     }
 
-    /// Gives the connection back, or up.
+    /// Rolls back any open transaction in the background and returns the connection to the pool, or closes it.
     fn end_soon(&self, mut lease: Lease) {
         let open = self.open.swap(false, Ordering::Relaxed);
         if self.abandoned.load(Ordering::Relaxed) {
@@ -393,7 +403,7 @@ impl Link {
         if !open {
             return;
         }
-        // Commands that were put off need not be carried out; if the transaction's beginning is among them, there is none.
+        // Deferred commands are discarded. If they include the start of the transaction, there is nothing to roll back.
         let (kind, rollback) = (self.kind.clone(), self.rollback.lock().take());
         lease.broken = true;
         match tokio::runtime::Handle::try_current() {
@@ -407,18 +417,18 @@ impl Link {
                     }
                 });
             }
-            // Without a runtime the process is about to end, and the connection with it.
+            // Without a runtime the process is exiting, which closes the connection.
             Err(_) => close(lease),
         }
     }
 
-    /// Has the server end the connection, and with it whatever it is doing.
+    /// Kills the connection on the server in the background, which also ends its statement.
     fn kill_soon(&self) {
         let (control, id) = (self.control.clone(), self.id);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 tokio::time::timeout(KILL_TIMEOUT, async {
-                    // If the site cannot be reached, there is nobody to be told.
+                    // Nothing can be done if the site is unreachable.
                     if let Ok(mut lease) = control.get().await {
                         let _ = lease.conn.query_drop(format!("KILL {id}")).await;
                     }
@@ -429,20 +439,20 @@ impl Link {
     }
 }
 
-/// Whether the statement was told to stop.
+/// Returns true if the error means that the statement was interrupted.
 fn is_interruption(error: &mysql_async::Error) -> bool {
     matches!(error, mysql_async::Error::Server(server) if server.code == number::INTERRUPTED)
 }
 
-/// A lease on a connection that is not to be used again.
+/// Closes a connection instead of returning it to the pool.
 fn close(lease: Lease) {
     drop(Lease::take(lease));
 }
 
-/// Half an answer is on the connection.
+/// Returns the error for a connection that holds a partially read response.
 fn given_up(site: &SiteName) -> Error {
     let why = format!(
-        "a statement at site \"{}\" was given up before its answer came; the transaction can only be rolled back",
+        "a statement at site \"{}\" was canceled before it completed; the transaction must be rolled back",
         site.0
     );
     Error::new(ErrorKind::InFailedTransaction, why)
@@ -450,7 +460,7 @@ fn given_up(site: &SiteName) -> Error {
 
 async fn roll_back(conn: &mut Conn, kind: &Kind) -> Result<(), mysql_async::Error> {
     let Kind::Xa(xid) = kind else { return conn.query_drop("ROLLBACK").await };
-    // It may not be active any more, after a deadlock, or may never have begun.
+    // Ignore errors: the transaction may have been ended by a deadlock, or may never have started.
     let _ = conn.query_drop(format!("XA END '{xid}'")).await;
     match conn.query_drop(format!("XA ROLLBACK '{xid}'")).await {
         Err(mysql_async::Error::Server(e)) if e.code == number::XA_UNKNOWN => Ok(()),

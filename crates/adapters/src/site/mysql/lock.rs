@@ -1,17 +1,20 @@
-//! Locks at a MySQL site: of rows, and of values that no row has yet.
+//! Row locks and value locks at a MySQL site.
 //!
-//! A row's lock is the server's (`FOR UPDATE`, `LOCK IN SHARE MODE`). A value's is the lock of the row of `atoll_locks` whose number its
-//! hash gives ([`super::system`]); everybody takes it who looks for the value in order to bring it ([`find_unique`]), and who brings it
+//! Row locks are the server's own (`FOR UPDATE`, `LOCK IN SHARE MODE`). A value lock protects an index value that may
+//! not exist yet. It is a lock on the row of `atoll_locks` that the value's hash selects ([`super::system`]). A
+//! transaction takes it when it looks a value up before writing it ([`find_unique`]) and when it writes the value
 //! ([`claim`]).
 //!
-//! Uniqueness within a copy is the business of the server's index, and value locks only spare those who have looked before a surprise;
-//! uniqueness over fragments rests on them. A transaction that brings very many values would lock very many numbers: beyond
-//! a bound ([`locks`]) it takes none for an order that is unique within the copy, and the lock of the whole order for another one, of which
-//! everybody who locks a value of such an order holds a share. So, of an order that a copy confines, a row may turn up after
-//! `find_unique` has found none, if a bulk load brings it: inserting it then fails with 23505.
+//! Within a replica, the server's index enforces uniqueness, and value locks only keep the result of an earlier lookup
+//! valid. Across fragments, uniqueness depends on value locks.
 //!
-//! Invariant: two transactions that bring the same value of an order that spans fragments never run side by side. Every statement here names
-//! the rows that it wants by the whole key, and has the server look them up: it locks no others.
+//! The number of value locks is limited ([`locks`]). Beyond the limit, a transaction takes none for an index that the
+//! replica enforces by itself. For any other index it takes the index lock exclusively, which all holders of value
+//! locks share. A bulk load can therefore add a row to a locally enforced index after `find_unique` has found none. The
+//! later insert then fails with 23505.
+//!
+//! Invariant: two transactions that write the same value to an index that spans fragments never run concurrently. Every
+//! statement here looks rows up by their full key, so it locks no other rows.
 
 use super::branch::Inner;
 use super::layout::Layout;
@@ -26,10 +29,10 @@ use atoll_ports::site::{Isolation, LockMode, LockWait, LockedRow};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Keys in one statement.
+/// The maximum number of keys in one statement.
 const KEYS: usize = 500;
 
-/// Locks rows and reads what they are now.
+/// Locks rows and returns their latest versions.
 pub(super) async fn lock(
     inner: &Arc<Inner>,
     layout: &Layout,
@@ -51,7 +54,7 @@ pub(super) async fn lock(
             Isolation::RepeatableRead | Isolation::Serializable if viewed => {
                 refuse_changed(&link, layout, keys, &locked).await
             }
-            // Nothing was seen before.
+            // The transaction has no earlier snapshot to conflict with.
             Isolation::RepeatableRead | Isolation::Serializable => Ok(vec![false; keys.len()]),
         })?;
         let rows = locked.into_iter().zip(changed);
@@ -60,7 +63,7 @@ pub(super) async fn lock(
     Ok(found)
 }
 
-/// A row as it was found: whether it could be locked, and what it is.
+/// The result of trying to lock one row.
 struct Found {
     locked: bool,
     row: Option<Row>,
@@ -90,7 +93,7 @@ async fn lock_chunk(
     let mut found: Vec<Found> =
         keys.iter().map(|key| Found { locked: true, row: rows.get(&hash(key)).cloned() }).collect();
     if wait == LockWait::SkipLocked && found.iter().any(|f| f.row.is_none()) {
-        // Not there, or locked by another?
+        // Distinguish missing rows from rows that another transaction has locked.
         let there = rows_of(link, layout, keys, "").await?;
         for (key, found) in keys.iter().zip(&mut found).filter(|(_, found)| found.row.is_none()) {
             found.locked = !there.contains_key(&hash(key));
@@ -99,7 +102,7 @@ async fn lock_chunk(
     Ok(found)
 }
 
-/// The rows with these keys, by the hash of the key.
+/// Fetches the rows with the given keys, indexed by key hash.
 async fn rows_of(link: &Link, layout: &Layout, keys: &[Vec<Value>], clause: &str) -> Result<HashMap<u64, Row>> {
     let condition = match keys {
         [_] => layout.equal(&layout.key),
@@ -117,7 +120,7 @@ async fn rows_of(link: &Link, layout: &Layout, keys: &[Vec<Value>], clause: &str
     Ok(rows)
 }
 
-/// Tells which rows are not what the statement has seen.
+/// Returns, for each row, whether it differs from what the statement has read.
 async fn changed_since(inner: &Inner, layout: &Layout, keys: &[Vec<Value>], found: &[Found]) -> Result<Vec<bool>> {
     let numbers: Vec<u64> = keys.iter().map(|key| key_number(layout.fragment, key)).collect();
     let now: Vec<Option<u64>> = found.iter().map(|found| found.row.as_ref().map(number_of)).collect();
@@ -146,13 +149,13 @@ async fn changed_since(inner: &Inner, layout: &Layout, keys: &[Vec<Value>], foun
         .collect();
     let mut seen = inner.seen.lock();
     for (at, key) in numbers.iter().enumerate().filter(|(at, _)| found[*at].locked && !changed[*at]) {
-        // From here on only this transaction changes it.
+        // The row is locked, so only this transaction can change it now.
         seen.made(*key, now[at]);
     }
     Ok(changed)
 }
 
-/// With one snapshot for all, a row that has changed since cannot be locked.
+/// Fails if a locked row has changed since the transaction's snapshot.
 async fn refuse_changed(link: &Link, layout: &Layout, keys: &[Vec<Value>], found: &[Found]) -> Result<Vec<bool>> {
     let seen = rows_of(link, layout, keys, "").await?;
     let same = |(key, found): (&Vec<Value>, &Found)| !found.locked || seen.get(&hash(key)) == found.row.as_ref();
@@ -162,7 +165,7 @@ async fn refuse_changed(link: &Link, layout: &Layout, keys: &[Vec<Value>], found
     Err(locks::concurrent_update())
 }
 
-/// The newest row with these values of a unique order, the values being locked.
+/// Locks the given values of a unique index and returns the latest row that has them.
 pub(super) async fn find_unique(
     inner: &Arc<Inner>,
     layout: &Layout,
@@ -179,7 +182,7 @@ pub(super) async fn find_unique(
     if !inner.options.read_only {
         take(inner, &link, &Wanted::of(layout, index, &[values.to_vec()]), mode).await?;
     }
-    // A locking read sees what is newest, at any level.
+    // A locking read sees the latest rows at every isolation level.
     let strength = if mode == LockMode::Shared { link.flavor.shared() } else { "FOR UPDATE" };
     let sql = format!(
         "SELECT {} FROM {} WHERE {} {}",
@@ -193,11 +196,11 @@ pub(super) async fn find_unique(
     rows.into_iter().next().map(|row| decode_row(row, layout.types())).transpose()
 }
 
-/// Values of one order to be locked.
+/// The value locks to take for one index.
 struct Wanted {
-    /// The number of the order as a whole.
+    /// The lock number of the index itself.
     order: u64,
-    /// The copy's own index sees to it that they are unique.
+    /// True if the replica's own index is sufficient to enforce uniqueness.
     confined: bool,
     numbers: BTreeSet<u64>,
 }
@@ -213,7 +216,7 @@ impl Wanted {
     }
 }
 
-/// Locks the values that rows are about to bring.
+/// Locks the unique index values of rows that are about to be written.
 pub(super) async fn claim(inner: &Inner, link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
     for (index, order) in orders::unique(&layout.table)? {
         let values: Vec<_> = locks::brought(rows, &order).collect();
@@ -234,7 +237,7 @@ async fn take(inner: &Inner, link: &Link, wanted: &Wanted, mode: LockMode) -> Re
     take_numbers(inner, link, &wanted.numbers, mode).await
 }
 
-/// Locks numbers in ascending order, so that two transactions do not take the same ones crosswise.
+/// Locks the given lock numbers in ascending order, to avoid deadlocks.
 async fn take_numbers(inner: &Inner, link: &Link, wanted: &BTreeSet<u64>, mode: LockMode) -> Result<()> {
     let sql = format!(
         "SELECT k FROM {} FORCE INDEX (PRIMARY) WHERE k IN ({}) ORDER BY k {}",
@@ -249,6 +252,6 @@ async fn take_numbers(inner: &Inner, link: &Link, wanted: &BTreeSet<u64>, mode: 
     let table = &inner.site.system.locks;
     inner.noting_failure(Err(Error::new(
         ErrorKind::NotInPrerequisiteState,
-        format!("rows of {table} are missing at a site"),
+        format!("rows are missing from lock table {table} at a MySQL site"),
     )))
 }

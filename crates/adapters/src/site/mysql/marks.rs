@@ -1,6 +1,6 @@
-//! Ownership marks at a MySQL site: rows of `atoll_marks`, in the database where Atoll creates its tables.
+//! Stores ownership markers at a MySQL site, as rows of `atoll_marks` in the database where Atoll creates its tables.
 //!
-//! Invariant: a mark is written by a single statement, so a client that dies leaves no lock on it.
+//! Invariant: a marker is written by a single statement, so a client that crashes leaves no lock on it.
 
 use super::layout::{literal, quote};
 use super::site::Shared;
@@ -33,7 +33,7 @@ pub(super) async fn swap(site: &Shared, name: &str, old: Option<&str>, new: &str
     let link = site.control(SHORT_WAITS).await?;
     let (table, name, new) = (table(site), literal(name), literal(new));
     if let Some(old) = old {
-        // Not a prepared statement: the server may have no room for one.
+        // Avoid a prepared statement, because the server may have reached its limit on them.
         link.execute(&format!("UPDATE {table} SET mark = {new} WHERE name = {name} AND mark = {}", literal(old)))
             .await?;
         return Ok(link.text("SELECT ROW_COUNT()").await?.first().is_some_and(|row| number(row, 0) == 1));
@@ -46,7 +46,7 @@ pub(super) async fn swap(site: &Shared, name: &str, old: Option<&str>, new: &str
     let mut denial = None;
     for command in [database, marks] {
         match link.execute(&command).await {
-            // A user who may not create them can use existing ones.
+            // A user who may not create the database or the table can still use existing ones.
             Err(e) if e.kind() == ErrorKind::InsufficientPrivilege => denial = Some(e),
             outcome => outcome?,
         }

@@ -1,9 +1,10 @@
-//! Whether a MySQL or MariaDB server, or an adopted table of it, can serve a replica group.
+//! Checks whether a MySQL or MariaDB server, or an adopted table on it, can be used in a replica group.
 //!
-//! A replica that is stopped starts again with its server, so a source that is configured counts as one that runs. MariaDB tells every user whether
-//! replicas run, and those with `REPLICA MONITOR` which are configured; MySQL tells nothing without `REPLICATION CLIENT`.
+//! Stopped replication resumes when the server restarts, so a configured source is treated like an active one. MariaDB
+//! shows every user whether replication is running, but shows configured sources only with `REPLICA MONITOR`. MySQL
+//! shows neither without `REPLICATION CLIENT`.
 //!
-//! Invariant: looking changes nothing at the server; a server that is fit is asked two statements.
+//! Invariant: the checks change nothing on the server. Checking a suitable server takes two statements.
 
 use super::connection::Flavor;
 use super::layout::{Layout, literal, quote};
@@ -16,7 +17,7 @@ use mysql_async::Row;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-/// Those that are looked at. No server has all of them.
+/// The variables to check. No server has all of them.
 const VARIABLES: &str = "'read_only', 'super_read_only', 'transaction_read_only', 'tx_read_only', 'innodb_read_only', \
      'innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'wsrep_on', 'group_replication_group_name'";
 
@@ -36,7 +37,7 @@ impl Variables {
         Ok(Variables(rows.iter().map(|row| (string(row, 0).to_lowercase(), string(row, 1))).collect()))
     }
 
-    /// Empty, of one that the server has not.
+    /// Returns a variable's value, or an empty string if the server does not have it.
     fn value(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
@@ -46,7 +47,7 @@ impl Variables {
     }
 }
 
-/// Makes sure that the server takes writes, flushes them, and gets none from elsewhere.
+/// Checks that the server accepts writes, flushes commits, and does not replicate from another server.
 pub(super) async fn check_server(site: &Shared) -> Result<()> {
     let link = site.control("").await?;
     let variables = Variables::ask(&link).await?;
@@ -55,7 +56,7 @@ pub(super) async fn check_server(site: &Shared) -> Result<()> {
     flaws.extend(of_writing(&variables));
     flaws.extend(of_flushing(link.flavor, &variables));
     drop(link);
-    // Sessions keep the privileges and the access mode that they began with, so they would not notice the remedy.
+    // Close idle connections. A session keeps its initial privileges and access mode, so it would not see the fix.
     if !flaws.is_empty() {
         site.control.close_idle();
     }
@@ -76,7 +77,7 @@ pub(super) async fn packet_limit(site: &Shared) -> Result<Option<usize>> {
     Ok(limit)
 }
 
-/// The servers of which it is a replica.
+/// Reports each replication source of the server.
 async fn of_sources(link: &Link, variables: &Variables) -> Result<Vec<Flaw>> {
     let sql = match link.flavor {
         Flavor::MariaDb => "SHOW ALL REPLICAS STATUS",
@@ -86,21 +87,21 @@ async fn of_sources(link: &Link, variables: &Variables) -> Result<Vec<Flaw>> {
         (Ok(rows), flavor) => Ok(rows.iter().map(|row| of_source(flavor, row)).collect()),
         (Err(error), _) if error.kind() != ErrorKind::InsufficientPrivilege => Err(error),
         (Err(_), Flavor::MariaDb) if variables.is_set("slaves_running") => {
-            // With the privilege, the next refusal names the connections that are left.
+            // Once the privilege is granted, the next check can name any remaining replication connections.
             let statements =
                 format!("STOP ALL REPLICAS; RESET REPLICA ALL; {}", grant(link, "REPLICA MONITOR ON *.*").await?);
             Ok(vec![Flaw::new("it replicates from another server").run(statements)])
         }
         (Err(_), Flavor::MariaDb) => Ok(vec![]),
         (Err(_), Flavor::MySql) => {
-            let flaw = Flaw::new("its user may not see whether it replicates from another server");
+            let flaw = Flaw::new("the site's user is not permitted to check whether it replicates from another server");
             Ok(vec![flaw.run(grant(link, "REPLICATION CLIENT ON *.*").await?)])
         }
     }
 }
 
 fn of_source(flavor: Flavor, row: &Row) -> Flaw {
-    // Positions differ between versions.
+    // Look columns up by name, because their positions differ between versions.
     let cell = |name: &str| {
         let at = row.columns_ref().iter().position(|column| column.name_str() == name);
         at.map(|at| string(row, at)).unwrap_or_default()
@@ -130,12 +131,13 @@ fn of_clusters(variables: &Variables) -> Vec<Flaw> {
     flaws
 }
 
-/// `read_only` counts even if Atoll's user may write all the same: such a server does not tell what is prepared.
+/// Reports read-only settings. `read_only` is reported even if Atoll's user can write despite it, because such a server
+/// does not list its prepared transactions.
 fn of_writing(variables: &Variables) -> Vec<Flaw> {
     let all = ["super_read_only", "read_only", "transaction_read_only", "tx_read_only", "innodb_read_only"];
     let flaw = |name: &str| {
         let flaw = Flaw::new(format!("it is read-only ({name})"));
-        // That one cannot change while the server runs.
+        // `innodb_read_only` cannot be changed while the server is running.
         if name == "innodb_read_only" { flaw.configure(name, "OFF") } else { set(flaw, name, "OFF") }
     };
     all.into_iter().filter(|name| variables.is_set(name)).map(flaw).collect()
@@ -146,7 +148,8 @@ fn of_flushing(flavor: Flavor, variables: &Variables) -> Vec<Flaw> {
     if flavor == Flavor::MariaDb && variables.value(REDO) == "3" {
         return vec![];
     }
-    // With a binary log, InnoDB flushes only that a transaction is prepared: after a crash it is committed if that log has it.
+    // With a binary log, InnoDB flushes only the prepare record. Crash recovery commits a transaction only if it is in
+    // the binary log.
     let logs = [Some(REDO), variables.is_set("log_bin").then_some("sync_binlog")];
     let flaw = |name: &str| {
         set(Flaw::new(format!("it does not flush its commits ({name} = {})", variables.value(name))), name, "1")
@@ -154,21 +157,22 @@ fn of_flushing(flavor: Flavor, variables: &Variables) -> Vec<Flaw> {
     logs.into_iter().flatten().filter(|name| variables.value(name) != "1").map(flaw).collect()
 }
 
-/// A flaw that a global variable mends.
+/// Adds a fix that sets a global variable, both now and in the configuration.
 fn set(flaw: Flaw, name: &str, value: &str) -> Flaw {
-    // MariaDB's option is not called as its variable is.
+    // MariaDB's startup option has a different name from the variable.
     let option = if name == "tx_read_only" { "transaction_read_only" } else { name };
     flaw.run(format!("SET GLOBAL {name} = {value}")).configure(option, value)
 }
 
-/// The statement that gives Atoll's user a privilege.
+/// Returns the statement that grants a privilege to Atoll's user.
 async fn grant(link: &Link, privilege: &str) -> Result<String> {
     let account = link.text("SELECT CURRENT_USER()").await?.first().map(|row| string(row, 0)).unwrap_or_default();
     let (user, host) = account.rsplit_once('@').unwrap_or((&account, "%"));
     Ok(format!("GRANT {privilege} TO {}@{}", quote(user), quote(host)))
 }
 
-/// Makes sure that a table has no triggers or foreign keys. Those of tables on which the user has no privilege at all are not seen.
+/// Checks that a table has no triggers or foreign keys. Foreign keys of tables on which the user has no privileges are
+/// not detected.
 pub(super) async fn check_table(site: &Shared, layout: &Layout) -> Result<()> {
     let link = site.control("").await?;
     let mut flaws = of_triggers(&link, layout).await?;
@@ -192,9 +196,9 @@ pub(super) async fn check_table(site: &Shared, layout: &Layout) -> Result<()> {
 }
 
 async fn of_triggers(link: &Link, layout: &Layout) -> Result<Vec<Flaw>> {
-    // MariaDB lists them to whoever may write to the table.
+    // MariaDB lists triggers to any user who may write to the table.
     if link.flavor == Flavor::MySql && !sees_triggers(link, layout).await? {
-        let flaw = Flaw::new("its user may not see whether it has triggers");
+        let flaw = Flaw::new("the site's user is not permitted to check whether it has triggers");
         return Ok(vec![flaw.run(grant(link, &format!("TRIGGER ON {}", layout.relation)).await?)]);
     }
     let sql = format!(
@@ -208,10 +212,11 @@ async fn of_triggers(link: &Link, layout: &Layout) -> Result<Vec<Flaw>> {
     Ok(link.text(&sql).await?.iter().map(flaw).collect())
 }
 
-/// Whether the user itself has the privilege without which MySQL lists no triggers, and does not say so.
+/// Returns true if the user has been granted `TRIGGER` directly. Without it, MySQL silently lists no triggers.
 async fn sees_triggers(link: &Link, layout: &Layout) -> Result<bool> {
     let granted = "PRIVILEGE_TYPE = 'TRIGGER' AND REPLACE(GRANTEE, '''', '') = REPLACE(CURRENT_USER(), '''', '')";
-    // No derived table: MySQL would print the condition to push it down, with quotes that it could not read again in the session's mode.
+    // Avoid a derived table. To push the condition down, MySQL would print it with quote escapes that it cannot parse
+    // in the session's SQL mode.
     let sql = format!(
         "SELECT 1 FROM information_schema.USER_PRIVILEGES WHERE {granted} \
          UNION ALL SELECT 1 FROM information_schema.SCHEMA_PRIVILEGES WHERE {granted} AND {} LIKE TABLE_SCHEMA ESCAPE '\\' \
@@ -222,7 +227,8 @@ async fn sees_triggers(link: &Link, layout: &Layout) -> Result<bool> {
     Ok(!link.text(&sql).await?.is_empty())
 }
 
-/// The condition that two columns name the table. MariaDB compares them without regard to case, also where names of tables have one.
+/// Returns a condition that two `information_schema` columns name the table. It adds a binary comparison, because
+/// MariaDB ignores case there even if table names are case-sensitive.
 fn is_table(layout: &Layout, schema: &str, name: &str) -> String {
     let is = |column: &str, text: &str| {
         let text = literal(text);

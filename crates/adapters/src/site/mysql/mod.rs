@@ -1,29 +1,30 @@
 //! MySQL and MariaDB databases as sites: `CREATE SITE … ENGINE mysql OPTIONS (url '…')`.
 //!
-//! | module | what it knows |
+//! | module | responsibility |
 //! |---|---|
-//! | `options` | how the server is reached; passwords stay here |
-//! | `connection`, `link` | connections, and transactions on them |
-//! | `site`, `branch`, `beginning`, `seen` | the port: what a site is, what a transaction does there, and what a statement of it has read |
-//! | `system` | Atoll's own tables at the site: the ledger of prepared transactions, value locks, the copies that are there |
-//! | `layout`, `define`, `types`, `adopt`, `survey` | tables: their names, DDL, types; those that were there before |
-//! | `scan`, `lock`, `write`, `clash` | reading, locking, writing, and which value came twice |
-//! | `member` | whether the server, or a table of it, can serve a replica group |
-//! | `marks` | ownership marks |
-//! | `digest` | digests of copies |
-//! | `query`, `answer` | parts of queries as statements, and their answers |
-//! | `values` | values on the wire |
-//! | `error` | what the server says, in Atoll's terms |
+//! | `options` | connection options; passwords do not leave this module |
+//! | `connection`, `link` | connections, and the transactions on them |
+//! | `site`, `branch`, `beginning`, `seen` | the `Site` and `Branch` traits; tracking of the rows that a statement has read |
+//! | `system` | Atoll's system tables at the site: prepared transactions, value locks and replicas |
+//! | `layout`, `define`, `types`, `adopt`, `survey` | table names, DDL and types; adoption of existing tables |
+//! | `scan`, `lock`, `write`, `clash` | reading, locking, writing, and reporting unique violations |
+//! | `member` | requirements for servers and tables in a replica group |
+//! | `marks` | ownership markers |
+//! | `digest` | replica digests |
+//! | `query`, `answer` | SQL for pushed-down queries, and their results |
+//! | `values` | wire encoding of values |
+//! | `error` | translation of server errors |
 //!
-//! What differs from a PostgreSQL site, because the server does:
+//! Differences from a PostgreSQL site:
 //!
-//! * A transaction that may write is an `XA` transaction from its beginning, named by a number of its own; when it is prepared, the
-//!   coordinator's name goes into the ledger, as part of it.
-//! * DDL takes effect at once and cannot be undone. So nothing that the committed definition needs is taken away before the commit;
-//!   what an undone change has left over is told from what counts, and goes later (`define`).
-//! * `Serializable` locks what it reads, and fails if that is not what its snapshot shows.
-//! * A connection serves one answer at a time, so large scans are read in portions, each a statement that begins where the last ended, and
-//!   what is left of an answer to a query is kept in memory when somebody else wants the connection.
+//! * A transaction that may write is an `XA` transaction from the start, with a generated id. When it is prepared, it
+//!   inserts the transaction coordinator's name for it into the ledger table.
+//! * DDL takes effect immediately and cannot be rolled back. Nothing that the committed schema needs is therefore
+//!   dropped before the commit. Objects left by a rolled-back change are distinguished from valid ones and dropped
+//!   later (`define`).
+//! * `Serializable` locks the rows that it reads, and fails if they differ from its snapshot.
+//! * A connection returns one result at a time. Large scans are therefore read in pages, one statement each. The rest
+//!   of a query result is buffered in memory if another operation needs the connection.
 
 mod adopt;
 mod answer;

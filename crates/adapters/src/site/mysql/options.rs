@@ -1,7 +1,7 @@
-//! What `CREATE SITE … ENGINE mysql OPTIONS (…)` says, checked.
+//! Parses and validates the options of `CREATE SITE … ENGINE mysql OPTIONS (…)`.
 //!
-//! Invariant: a password is read out of the URL and never shown: not by `Debug`, not in an error. Errors name the option at fault and
-//! say nothing of the URL's text.
+//! Invariant: the password in the URL never appears in `Debug` output or in an error. Errors name the invalid option
+//! but do not quote the URL.
 
 use crate::site::limits::{Limits, invalid};
 use atoll_model::{Result, Site};
@@ -12,20 +12,20 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Bytes of an identifier that the server takes.
+/// The maximum length of an identifier on the server, in bytes.
 const NAME_LENGTH: usize = 64;
 
-/// Prepared statements kept per connection.
+/// The number of prepared statements cached per connection.
 const STATEMENTS: usize = 256;
 
-/// A peer that is gone without a word is noticed after a while.
+/// The TCP keepalive time, which detects a peer that disappears without closing the connection.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
 fn names() -> Vec<&'static str> {
     ["url", "schema"].into_iter().chain(Limits::NAMES).collect()
 }
 
-/// Whether connections are encrypted.
+/// The TLS policy for connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Encryption {
     Never,
@@ -33,23 +33,23 @@ pub(super) enum Encryption {
     Always,
 }
 
-/// How a MySQL or MariaDB site is reached.
+/// The connection options of a MySQL or MariaDB site.
 #[derive(Clone)]
 pub struct MysqlOptions {
     opts: Opts,
     tls: tls::Options,
     pub(super) encryption: Encryption,
-    /// The database where tables are made that are not adopted.
+    /// The database in which Atoll creates its tables.
     pub(super) schema: String,
-    /// Limits of the connections.
+    /// The connection limits.
     pub(super) limits: Limits,
 }
 
 impl MysqlOptions {
-    /// Reads a site's options.
+    /// Parses a site's options.
     ///
     /// # Errors
-    /// `InvalidParameterValue`, naming the option.
+    /// `InvalidParameterValue`, naming the invalid option.
     pub fn of(site: &Site) -> Result<Self> {
         Self::parse(&site.options)
     }
@@ -57,10 +57,10 @@ impl MysqlOptions {
     fn parse(options: &BTreeMap<String, String>) -> Result<Self> {
         if let Some(unknown) = options.keys().find(|name| !names().contains(&name.as_str())) {
             return Err(invalid(format!("unrecognized site option \"{unknown}\""))
-                .hint(format!("Options of the engine mysql: {}.", names().join(", "))));
+                .hint(format!("Valid options for engine mysql are: {}.", names().join(", "))));
         }
         let url = options.get("url").ok_or_else(|| {
-            invalid("a site of the engine mysql needs the option \"url\"".into())
+            invalid("site option \"url\" is required for engine mysql".into())
                 .hint("OPTIONS (url 'mysql://user:password@host/database')")
         })?;
         let wrong = |why: String| {
@@ -69,33 +69,33 @@ impl MysqlOptions {
         };
         let (tls, rest) = tls::Options::take(url).map_err(wrong)?;
         let Url { url, encryption, connect_timeout } = Url::take(&rest).map_err(wrong)?;
-        // The driver's errors name a parameter, and repeat nothing else of the URL.
+        // The driver's errors name a parameter but include nothing else from the URL.
         let opts = Opts::from_url(&url).map_err(|e| wrong(e.to_string()))?;
         if opts.user().is_none_or(str::is_empty) {
-            return Err(wrong("it names no user".into()));
+            return Err(wrong("user name is missing".into()));
         }
         let schema = match options.get("schema").map(String::as_str).or(opts.db_name()) {
             Some(name) => schema(name)?,
-            None => return Err(wrong("it names no database".into())),
+            None => return Err(wrong("database name is missing".into())),
         };
         let limits = Limits::of(options, connect_timeout)?;
         Ok(MysqlOptions { opts: defaults(opts), tls, encryption, schema, limits })
     }
 
-    /// What the driver is told for a connection that is not encrypted.
+    /// Returns the driver options for an unencrypted connection.
     pub(super) fn plain(&self) -> Opts {
         OptsBuilder::from_opts(self.opts.clone()).ssl_opts(None::<SslOpts>).into()
     }
 
-    /// What it is told for one that is.
+    /// Returns the driver options for a TLS connection.
     ///
     /// # Errors
-    /// What is wrong with the authority's file, which is named.
+    /// A message that names the root certificate file if it cannot be used.
     pub(super) fn encrypted(&self) -> Result<Opts, String> {
         Ok(OptsBuilder::from_opts(self.opts.clone()).ssl_opts(ssl(&self.tls)?).into())
     }
 
-    /// Host, port and database, for messages: nothing in it is secret.
+    /// Returns the host, port and database for use in messages. The result contains no secrets.
     pub fn address(&self) -> String {
         let database = self.opts.db_name().unwrap_or(&self.schema);
         format!("{}:{}/{database}", self.opts.ip_or_hostname(), self.opts.tcp_port())
@@ -113,7 +113,7 @@ impl fmt::Debug for MysqlOptions {
     }
 }
 
-/// A URL without the parameters that the driver does not know.
+/// A URL, with the parameters that the driver does not support parsed and removed.
 struct Url {
     url: String,
     encryption: Encryption,
@@ -125,7 +125,7 @@ impl Url {
         let (head, query) = url.split_once('?').unwrap_or((url, ""));
         let head = match head.split_once("://") {
             Some(("mysql" | "mariadb", rest)) => format!("mysql://{rest}"),
-            _ => return Err("it does not begin with mysql://".into()),
+            _ => return Err("URL must start with mysql://".into()),
         };
         let mut taken = Url { url: head, encryption: Encryption::IfPossible, connect_timeout: None };
         let mut separator = '?';
@@ -134,9 +134,10 @@ impl Url {
                 Some(("sslmode", "disable")) => taken.encryption = Encryption::Never,
                 Some(("sslmode", "prefer")) => taken.encryption = Encryption::IfPossible,
                 Some(("sslmode", "require")) => taken.encryption = Encryption::Always,
-                Some(("sslmode", _)) => return Err("sslmode is disable, prefer, require or verify-full".into()),
+                Some(("sslmode", _)) => return Err("sslmode must be disable, prefer, require or verify-full".into()),
                 Some(("connect_timeout", seconds)) => {
-                    let seconds = seconds.parse().map_err(|_| "connect_timeout is a number of seconds".to_owned())?;
+                    let seconds =
+                        seconds.parse().map_err(|_| "connect_timeout must be a number of seconds".to_owned())?;
                     taken.connect_timeout = Some(Duration::from_secs(seconds));
                 }
                 _ => {
@@ -150,15 +151,16 @@ impl Url {
     }
 }
 
-/// `prefer` and `require` trust any certificate, `verify-full` only one of the authority that is named.
+/// Builds the TLS options. `prefer` and `require` accept any certificate. `verify-full` accepts only those issued by
+/// the configured authority.
 fn ssl(tls: &tls::Options) -> Result<SslOpts, String> {
     let own = SslOpts::default().with_disable_built_in_roots(true);
     let root = tls.root.as_ref().filter(|_| tls.verify);
     let Some(root) = root else {
-        // The driver makes no verifier without an authority, also if it asks it nothing.
+        // Keep the built-in roots: the driver cannot build a verifier without any, even if it does not use them.
         return Ok(SslOpts::default().with_danger_accept_invalid_certs(true).with_danger_skip_domain_validation(true));
     };
-    // The driver would not say which file it is.
+    // Validate the file here, because the driver's error would not name it.
     tls.client_config()?;
     Ok(own.with_root_certs(vec![PathBuf::from(root).into()]))
 }
@@ -166,7 +168,7 @@ fn ssl(tls: &tls::Options) -> Result<SslOpts, String> {
 fn defaults(opts: Opts) -> Opts {
     OptsBuilder::from_opts(opts)
         .prefer_socket(false)
-        // Rows that are found count, also if they are what they shall become.
+        // Count matched rows as affected, even if an update does not change them.
         .client_found_rows(true)
         .stmt_cache_size(STATEMENTS)
         .tcp_keepalive(Some(KEEPALIVE))
@@ -175,7 +177,7 @@ fn defaults(opts: Opts) -> Opts {
 
 fn schema(name: &str) -> Result<String> {
     if name.is_empty() || name.len() > NAME_LENGTH || name.contains('\0') || name.ends_with(' ') {
-        return Err(invalid(format!("site option \"schema\": {name:?} is no name for a database")));
+        return Err(invalid(format!("site option \"schema\": {name:?} is not a valid database name")));
     }
     Ok(name.to_owned())
 }

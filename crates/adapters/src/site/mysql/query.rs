@@ -1,21 +1,23 @@
-//! Queries as SELECT statements of MySQL and MariaDB, both of which take the same text.
+//! Translates pushed-down queries to SELECT statements. MySQL and MariaDB accept the same text.
 //!
-//! What the server would take otherwise than Atoll is written so that it does not, or refused:
+//! Where the server's semantics differ from Atoll's, the statement compensates or the query is rejected:
 //!
-//! * Texts of copies that Atoll has made, and those of keys, are compared by their bytes (`types`); others may have any collation, so their
-//!   bytes are compared (`CAST(… AS BINARY)`). Padding and case do not come in.
-//! * The server sorts, and groups, by no more than the first [`SORTED`] bytes. So texts of unknown length are grouped by their SHA-256, and an
-//!   order of them is refused.
-//! * NULLs come first in its orders: `x IS NULL` goes ahead where they have to be last.
-//! * It computes with 64 bits: what has to fit fewer is shifted to the border, where the server itself finds the overflow.
-//! * A product of decimals that has more digits than the server computes with would be cut off: it is refused.
-//! * A `TINYINT(1)` of an adopted table may be neither 0 nor 1: then it is out of range, as it is when it is read.
-//! * Its own type for a computed column is another than Atoll's: [`super::values::decode_computed`].
+//! * Text in tables that Atoll created, and in keys, has a binary collation (`types`). Other text may have any
+//!   collation, so it is compared with `CAST(… AS BINARY)`. Padding and case folding never apply.
+//! * The server sorts and groups by only the first [`SORTED`] bytes. Text of unbounded length is therefore grouped by
+//!   its SHA-256, and sorting by it is rejected.
+//! * The server sorts NULLs first. Where they must come last, `x IS NULL` is added as a preceding sort key.
+//! * The server uses 64-bit integer arithmetic. Narrower results are shifted to the 64-bit limits, so that the server
+//!   detects their overflow.
+//! * A decimal product with more digits than the server supports would be truncated, so it is rejected.
+//! * A `TINYINT(1)` in an adopted table may hold a value other than 0 or 1. That raises an out-of-range error, as it
+//!   does in a scan.
+//! * The server's type for a computed column may differ from Atoll's; see [`super::values::decode_computed`].
 //!
-//! The driver looks for parameters of its own in a statement, and takes a backslash in a text for an escape: texts with one are written by
-//! their bytes.
+//! The driver scans statements for named parameters and treats a backslash in a string as an escape. Strings that
+//! contain one are therefore written in hexadecimal.
 //!
-//! Invariant: the answer is what the engine would compute, or an error.
+//! Invariant: a query either returns the result that Atoll's executor would compute, or fails.
 
 use super::connection::SORTED;
 use super::layout::{Layout, hexadecimal, literal};
@@ -32,36 +34,37 @@ use atoll_ports::site::Replica;
 use mysql_async::Value as Wire;
 use std::sync::Arc;
 
-/// Bytes of a character, or of its weight in an order, at most.
+/// The maximum size in bytes of a character or its sort weight.
 const CHARACTER: usize = 4;
 
-/// Digits behind the point at most.
+/// The maximum scale of a decimal.
 const MAX_SCALE: i32 = 30;
 
-/// Tables of a join at most.
+/// The maximum number of tables in a join.
 const MAX_TABLES: usize = 61;
 
-/// The server computes with so many words of nine digits, each side of the point for itself.
+/// The number of nine-digit words in the server's decimal arithmetic. The integer and fractional parts use separate
+/// words.
 const WORDS: i32 = 9;
 const WORD: i32 = 9;
 
-/// A query with the tables that it reads.
+/// A pushed-down query and the layouts of its tables.
 #[derive(Clone)]
 pub(super) struct Statement {
     pub(super) layouts: Vec<Arc<Layout>>,
     query: SiteQuery,
-    /// The types of the answer's columns.
+    /// The types of the result columns.
     pub(super) types: Vec<SqlType>,
     pub(super) schema: SchemaRef,
 }
 
 impl Statement {
-    /// A query, whose copies have the layouts that `layout` gives.
+    /// Creates a statement for a query. `layout` returns the layout of each replica.
     pub(super) fn new(query: &SiteQuery, layout: impl Fn(&Replica) -> Result<Arc<Layout>>) -> Result<Self> {
         one_copy_each(query)?;
         let layouts = query.sources.iter().map(|source| layout(&source.replica)).collect::<Result<Vec<_>>>()?;
         if layouts.is_empty() {
-            return Err(Error::internal("a query of no table"));
+            return Err(Error::internal("query has no source table"));
         }
         if layouts.len() > MAX_TABLES {
             return refused(format!("a join of more than {MAX_TABLES} tables"));
@@ -75,17 +78,17 @@ impl Statement {
         })
     }
 
-    /// Rows per batch.
+    /// Returns the number of rows per batch.
     pub(super) fn batch_size(&self) -> usize {
         self.query.batch_size.max(1)
     }
 
-    /// Whether rows of the answer are rows of the tables.
+    /// Returns true if each result row corresponds to table rows, not to a group or a count.
     pub(super) fn shows_rows(&self) -> bool {
         self.query.group.is_none() && !self.types.is_empty()
     }
 
-    /// Whether it asks for nothing but columns of all rows of a copy.
+    /// Returns true if the query only selects columns from all rows of one replica.
     pub(super) fn is_scan(&self) -> bool {
         let SiteQuery { sources, filter, group, having: _, outputs, order, offset, limit, batch_size: _ } = &self.query;
         let plain = outputs.iter().all(|output| matches!(output.expr, SiteExpr::Column { .. }));
@@ -93,7 +96,8 @@ impl Statement {
         sources.len() == 1 && filter.is_empty() && group.is_none() && order.is_empty() && !cut && plain
     }
 
-    /// The text; `whole`: with all columns of the tables behind those of the answer; `clause`: how rows are locked.
+    /// Returns the SQL text. If `whole` is true, all columns of the tables follow the result columns. `clause` is the
+    /// locking clause.
     pub(super) fn sql(&self, whole: bool, clause: &str) -> Result<String> {
         let mut writer = Writer { layouts: &self.layouts, query: &self.query, keys: vec![], by_name: false };
         let mut more = vec![];
@@ -103,9 +107,9 @@ impl Statement {
             }
         }
         match self.query.group.as_deref() {
-            // One aggregate makes a group of all rows.
+            // Adding an aggregate makes all rows one group.
             Some([]) => more.push("count(*)".into()),
-            // HAVING takes columns by which rows are grouped and names of the answer's, but no expressions over other columns.
+            // HAVING may refer to grouping columns and select-list aliases, but not to expressions over other columns.
             Some(keys) if !self.query.having.is_empty() => {
                 for (at, key) in keys.iter().enumerate() {
                     let name = format!("atoll_k{at}");
@@ -120,23 +124,26 @@ impl Statement {
     }
 }
 
-/// Why something is left to the engine.
+/// Returns the error for a construct that cannot be pushed down and is left to Atoll's executor.
 fn refused<T>(what: impl std::fmt::Display) -> Result<T> {
-    Err(Error::unsupported(format!("{what} at a MySQL site")))
+    Err(Error::unsupported(format!("{what} is not supported at a MySQL site")))
 }
 
 struct Writer<'a> {
     layouts: &'a [Arc<Layout>],
     query: &'a SiteQuery,
-    /// What rows are grouped by, with its names in HAVING.
+    /// The grouping expressions and their aliases for use in HAVING.
     keys: Vec<(SiteExpr, String)>,
-    /// Those names stand for it.
+    /// True if grouping expressions are written as their aliases.
     by_name: bool,
 }
 
 impl Writer<'_> {
     fn layout(&self, source: usize) -> Result<&Layout> {
-        let layout = self.layouts.get(source).ok_or_else(|| Error::internal("a column of no source of the query"))?;
+        let layout = self
+            .layouts
+            .get(source)
+            .ok_or_else(|| Error::internal("column refers to an unknown source of the query"))?;
         Ok(layout)
     }
 
@@ -144,14 +151,15 @@ impl Writer<'_> {
         Ok(format!("s{source}.{}", self.layout(source)?.column(position)))
     }
 
-    /// Whether the server compares the column as Atoll does.
+    /// Returns true if the server compares the column as Atoll does.
     fn is_exact(&self, source: usize, position: usize) -> Result<bool> {
         let layout = self.layout(source)?;
-        // What an adopted table's key or index has was looked at when it was adopted.
+        // The collations of an adopted table's key and index columns were verified at adoption.
         Ok(!layout.is_collated(position) || orders::all(&layout.table)?.concat().contains(&position))
     }
 
-    /// Whether a text is one of characters to the server, in the collation that is Atoll's; otherwise it is its bytes.
+    /// Returns true if the server treats the expression as a character string in Atoll's collation, not as a binary
+    /// string.
     fn has_characters(&self, expr: &SiteExpr) -> Result<bool> {
         match expr {
             SiteExpr::Column { source, position, .. } => self.is_exact(*source, *position),
@@ -160,7 +168,7 @@ impl Writer<'_> {
         }
     }
 
-    /// The bytes that a value has at most in an order or a group, if that is known.
+    /// Returns the maximum size in bytes of the expression's sort key, if it is known.
     fn weight(&self, expr: &SiteExpr) -> Result<Option<usize>> {
         Ok(match expr {
             SiteExpr::Column { source, position, ty } => {
@@ -186,7 +194,7 @@ impl Writer<'_> {
         })
     }
 
-    /// Whether the server looks at all of a value that it sorts or groups by.
+    /// Returns true if the server uses the entire value for sorting and grouping.
     fn is_sorted_whole(&self, expr: &SiteExpr) -> Result<bool> {
         Ok(self.weight(expr)?.is_some_and(|weight| weight <= SORTED))
     }
@@ -198,10 +206,10 @@ impl Writer<'_> {
         Ok(outer || !layout.table.columns[*position].not_null && !layout.key.contains(position))
     }
 
-    /// A text whose characters are looked at one by one.
+    /// Writes a text expression as a character string, so that it is matched character by character.
     fn characters(&self, expr: &SiteExpr) -> Result<String> {
         let written = self.expr(expr)?;
-        // A collation that both servers have; its padding does not matter to LIKE.
+        // Both servers have this collation. Its padding does not affect LIKE.
         let exact = self.has_characters(expr)?;
         Ok(if exact { written } else { format!("CONVERT({written} USING utf8mb4) COLLATE utf8mb4_bin") })
     }
@@ -218,8 +226,8 @@ impl Spelling for Writer<'_> {
         let plain = self.plain(source, position)?;
         let layout = self.layout(source)?;
         Ok(match layout.ty(position) {
-            ty if !is_computed_with(ty) => return refused(format!("computing with values of type {ty}")),
-            // Beyond the last number is an error.
+            ty if !is_computed_with(ty) => return refused(format!("an expression on type {ty}")),
+            // Force an overflow error for any value other than 0 or 1.
             SqlType::Bool if layout.adopted => {
                 format!(
                     "(CASE WHEN {plain} IN (0, 1) OR {plain} IS NULL THEN {plain} \
@@ -234,14 +242,14 @@ impl Spelling for Writer<'_> {
 
     fn constant(&self, ty: &SqlType, value: &Value) -> Result<String> {
         if !is_computed_with(ty) {
-            return refused(format!("constants of type {ty}"));
+            return refused(format!("a constant of type {ty}"));
         }
         Ok(match value {
             Value::Null => "NULL".into(),
             Value::Bool(b) => b.to_string(),
             Value::Int2(n) => n.to_string(),
             Value::Int4(n) => n.to_string(),
-            // By itself, the number would be a decimal.
+            // As a literal, this number would be parsed as a decimal.
             Value::Int8(i64::MIN) => format!("({} - 1)", -i64::MAX),
             Value::Int8(n) => n.to_string(),
             Value::Float4(v) if v.is_finite() => format!("{:e}", f64::from(*v)),
@@ -253,7 +261,7 @@ impl Spelling for Writer<'_> {
             Value::Text(text) => hexadecimal(text.as_bytes()),
             Value::Bytea(bytes) => hexadecimal(bytes),
             Value::Date(_) | Value::Time(_) | Value::Timestamp(_) | Value::TimestampTz(_) => moment(ty, value)?,
-            Value::Array(_) => return refused("a list"),
+            Value::Array(_) => return refused("an array constant"),
         })
     }
 
@@ -263,7 +271,7 @@ impl Spelling for Writer<'_> {
             | (SiteExpr::Value(_, value), SiteExpr::Column { ty, .. })
                 if has_more_digits(ty, value) =>
             {
-                refused("a moment with more digits than the column has")
+                refused("a time value with more fractional digits than its column")
             }
             _ => Ok(()),
         }
@@ -300,7 +308,7 @@ impl Spelling for Writer<'_> {
                 }
                 written
             }
-            ty => return refused(format!("arithmetic with {ty}")),
+            ty => return refused(format!("arithmetic on type {ty}")),
         })
     }
 
@@ -312,7 +320,7 @@ impl Spelling for Writer<'_> {
             SqlType::Numeric(_) => {
                 let (precision, scale) = digits(ty);
                 if !(0..=MAX_SCALE).contains(&scale) {
-                    return refused(format!("values of type {ty}"));
+                    return refused(format!("a value of type {ty}"));
                 }
                 format!("CAST({written} AS DECIMAL({precision},{scale}))")
             }
@@ -321,13 +329,13 @@ impl Spelling for Writer<'_> {
     }
 
     fn aggregate(&self, function: Aggregate, argument: Option<&SiteExpr>, distinct: bool) -> Result<String> {
-        // Names of the answer's columns do not reach into an aggregate.
+        // Select-list aliases are not visible inside an aggregate.
         let inner = Writer { keys: vec![], by_name: false, ..*self };
         let Some(argument) = argument else { return Ok("count(*)".into()) };
         Ok(match function {
             Aggregate::Count if distinct => format!("count(DISTINCT {})", inner.group_key(argument)?),
             Aggregate::Count => format!("count({})", inner.presence(argument)?),
-            Aggregate::Sum if distinct => return refused("a sum of different values"),
+            Aggregate::Sum if distinct => return refused("sum(DISTINCT ...)"),
             Aggregate::Sum => format!("sum({})", inner.expr(argument)?),
             Aggregate::Min | Aggregate::Every => format!("min({})", inner.expr(argument)?),
             Aggregate::Max | Aggregate::Any => format!("max({})", inner.expr(argument)?),
@@ -349,11 +357,11 @@ impl Spelling for Writer<'_> {
 
     fn sort_key(&self, key: &SortKey) -> Result<String> {
         if !self.is_sorted_whole(&key.expr)? {
-            return refused(format!("an order of {} values without a length", key.expr.ty()));
+            return refused(format!("sorting by {} values of unbounded length", key.expr.ty()));
         }
         let written = self.expr(&key.expr)?;
         let direction = if key.descending { " DESC" } else { "" };
-        // The server has NULLs first, and last backwards.
+        // The server sorts NULLs first in ascending order and last in descending order.
         Ok(if key.nulls_first == key.descending && self.may_be_null(&key.expr)? {
             format!("{written} IS NULL{direction}, {written}{direction}")
         } else {
@@ -367,7 +375,7 @@ impl Spelling for Writer<'_> {
 
     fn group_key(&self, key: &SiteExpr) -> Result<String> {
         if matches!(key.ty(), SqlType::Float4 | SqlType::Float8) {
-            return refused("groups of floating-point numbers");
+            return refused("grouping by floating-point values");
         }
         let written = self.expr(key)?;
         Ok(if self.is_sorted_whole(key)? { written } else { format!("sha2({written}, 256)") })
@@ -389,7 +397,7 @@ impl Spelling for Writer<'_> {
     }
 }
 
-/// Of which an expression's value is one.
+/// Returns the subexpressions from which the expression selects its value.
 fn alternatives(expr: &SiteExpr) -> Vec<&SiteExpr> {
     match expr {
         SiteExpr::Case { branches, otherwise, .. } => {
@@ -403,7 +411,7 @@ fn alternatives(expr: &SiteExpr) -> Vec<&SiteExpr> {
     }
 }
 
-/// Whether the server's values of the type are Atoll's, and not only something that holds them.
+/// Returns true if the server can compute with the type as Atoll does, and does not merely store it.
 fn is_computed_with(ty: &SqlType) -> bool {
     !matches!(
         ty,
@@ -411,17 +419,17 @@ fn is_computed_with(ty: &SqlType) -> bool {
     )
 }
 
-/// Whether a text can be a literal.
+/// Returns true if the text can be written as a quoted literal.
 fn is_plain(text: &str) -> bool {
     !text.contains(['\\', '\0'])
 }
 
-/// Whether a pattern's last backslash has nothing behind it.
+/// Returns true if the pattern ends with an unpaired backslash.
 fn ends_escaped(pattern: &str) -> bool {
     (pattern.len() - pattern.trim_end_matches('\\').len()) % 2 == 1
 }
 
-/// A number with a point, which is what makes it a decimal.
+/// Formats a decimal literal. It always has a decimal point, so that the server does not parse it as an integer.
 fn decimal(unscaled: i128, scale: i8) -> Result<String> {
     if !(0..=MAX_SCALE).contains(&i32::from(scale)) {
         return refused(format!("a number of scale {scale}"));
@@ -441,17 +449,17 @@ fn moment(ty: &SqlType, value: &Value) -> Result<String> {
         Wire::Time(_, days, hour, minute, second, micros) => {
             format!("TIME'{:02}:{minute:02}:{second:02}.{micros:06}'", days * 24 + u32::from(hour))
         }
-        _ => return refused(format!("constants of type {ty}")),
+        _ => return refused(format!("a constant of type {ty}")),
     })
 }
 
-/// An integer of 64 bits that has to lie between `-most - 1` and `most`: at the border, one step more is the server's error.
+/// Wraps a 64-bit expression so that the server raises an overflow error if its value is outside `-max - 1..=max`.
 fn confined(written: &str, most: i64) -> String {
     let shift = i64::MAX - most;
     format!("({written} + {shift} - {shift} - {shift} + {shift})")
 }
 
-/// Digits of a number, and those behind the point.
+/// Returns the precision and scale of a numeric type.
 fn digits(ty: &SqlType) -> (i32, i32) {
     match ty {
         SqlType::Int2 => (5, 0),
@@ -462,7 +470,7 @@ fn digits(ty: &SqlType) -> (i32, i32) {
     }
 }
 
-/// Whether the server computes a product to its last digit.
+/// Checks that the server can compute the product exactly.
 fn check_product(left: &SqlType, right: &SqlType) -> Result<()> {
     let words = |digits: i32| (digits + WORD - 1) / WORD;
     let needed = |(precision, scale): (i32, i32)| words(precision - scale) + words(scale);
@@ -471,5 +479,5 @@ fn check_product(left: &SqlType, right: &SqlType) -> Result<()> {
     if scales && needed(left) + needed(right) <= WORDS {
         return Ok(());
     }
-    refused("a product of so many digits")
+    refused("multiplication at this precision")
 }

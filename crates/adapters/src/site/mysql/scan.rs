@@ -1,13 +1,15 @@
-//! Reading a copy: one row by its key, or a range of an order as Arrow batches.
+//! Reads a replica: one row by key, or an index range as Arrow batches.
 //!
-//! A connection serves one answer at a time, so no answer may stay half-read while somebody else waits for it. Large scans are read in portions:
-//! each is a statement of its own, which begins behind the last row of the one before, in the order of the scan and then of the key; the
-//! next one is fetched while the last is being used. Where the next statement would see another moment, or what was written since, a scan
-//! is read to its end at once, up to [`MAX_BUFFERED`] bytes.
+//! A connection returns one result at a time, so a result must not stay partially read while another operation waits.
+//! Large scans are therefore read in pages. Each page is a separate statement that starts after the previous page's
+//! last row, ordered by the scanned index and then the key. The next page is prefetched while the current one is
+//! consumed. If the next statement would see another snapshot or later writes, the rest of the scan is buffered at
+//! once, up to [`MAX_BUFFERED`] bytes.
 //!
-//! In `Serializable`, everything is read twice: locked, and so as it is now and stays, and in the transaction's snapshot.
+//! Under `Serializable`, every read runs twice: in the transaction's snapshot, and with locks, which returns the latest
+//! rows and prevents changes to them.
 //!
-//! Invariant: a scan shows one moment, and nothing that the transaction writes after its beginning.
+//! Invariant: a scan sees one snapshot, and none of the writes that the transaction makes after the scan starts.
 
 use super::branch::{Inner, Reading};
 use super::layout::Layout;
@@ -28,22 +30,22 @@ use std::ops::Bound;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
-/// Rows of the first portion; the later ones follow from how large rows are.
+/// The number of rows in the first page. Later pages are sized from the average row size.
 const FIRST_PORTION: usize = 1000;
 const LAST_PORTION: usize = 65_536;
 
-/// Bytes that a portion shall have.
+/// The target size of a page in bytes.
 pub(super) const PORTION: usize = 4 << 20;
 
-/// Bytes of a scan that is read at once.
+/// The maximum number of bytes that a scan buffers at once.
 pub(super) const MAX_BUFFERED: usize = 256 << 20;
 
-/// The row with this key.
+/// Returns the row with the given key.
 pub(super) async fn get(inner: &Arc<Inner>, layout: &Layout, key: &[Value]) -> Result<Option<Row>> {
     if key.len() != layout.key.len() || key.iter().any(Value::is_null) {
         return Ok(None);
     }
-    // No row has it; the server would look for another one.
+    // No row can have a key with more digits than its column, and the server would look up a rounded value.
     if layout.key.iter().zip(key).any(|(at, value)| has_more_digits(layout.ty(*at), value)) {
         return Ok(None);
     }
@@ -63,40 +65,41 @@ pub(super) async fn get(inner: &Arc<Inner>, layout: &Layout, key: &[Value]) -> R
     Ok(row)
 }
 
-/// The values of a row as they came.
+/// Returns the undecoded values of a row.
 fn wire(row: &mysql_async::Row) -> Vec<Option<&mysql_async::Value>> {
     (0..row.len()).map(|at| row.as_ref(at)).collect()
 }
 
-/// What the transaction sees has to be what is there.
+/// Fails with a serialization error if the snapshot read and the locking read differ.
 pub(super) fn agree<T: PartialEq>(seen: T, locked: T) -> Result<()> {
     if seen == locked { Ok(()) } else { Err(concurrent_update()) }
 }
 
-/// Rows of a range.
+/// Streams the rows of a range.
 pub(super) fn scan(inner: Arc<Inner>, layout: Arc<Layout>, request: ScanRequest) -> Result<BatchStream> {
     let plan = Plan::new(layout, request)?;
     Ok(stream::once(undisturbed(open(inner, plan))).try_flatten().boxed())
 }
 
-/// Does something with a connection to its end, also when nobody waits for it any more: half an answer would be left on the connection.
+/// Runs `work` in a separate task, so that it completes even if the caller is cancelled. Otherwise a partially read
+/// result would remain on the connection.
 pub(super) async fn undisturbed<T: Send + 'static>(
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
-    tokio::spawn(work).await.map_err(|e| Error::internal(format!("a question to a site: {e}")))?
+    tokio::spawn(work).await.map_err(|e| Error::internal(format!("task for a site request failed: {e}")))?
 }
 
-/// What to ask the site for, and in which form to give it.
+/// The rows and columns that a scan fetches, and its output schema.
 struct Plan {
     layout: Arc<Layout>,
     request: ScanRequest,
     types: Vec<SqlType>,
     schema: SchemaRef,
-    /// The order, and after it the rest of the key, which makes it one without equals.
+    /// The index columns followed by the remaining key columns, which makes the order total.
     order: Vec<usize>,
 }
 
-/// Which columns a statement returns, and where in them to find those that are wanted.
+/// The columns that a statement fetches, and the positions of the output, sort and key columns among them.
 struct Shape {
     fetched: Vec<usize>,
     wanted: Vec<usize>,
@@ -122,7 +125,7 @@ impl Plan {
         Batch::new(self.schema.clone(), &self.types)
     }
 
-    /// The columns that are asked for; all of them if rows are to be remembered.
+    /// Chooses the columns to fetch. `all` fetches every column, which recording rows requires.
     fn shape(&self, all: bool) -> Shape {
         let mut fetched =
             if all { (0..self.layout.table.columns.len()).collect() } else { self.request.columns.clone() };
@@ -131,7 +134,7 @@ impl Plan {
                 fetched.push(*at);
             }
         }
-        // Every position asked for is in `fetched` by now.
+        // `fetched` now contains every required column.
         let places = |positions: &[usize]| -> Vec<usize> {
             positions.iter().filter_map(|at| fetched.iter().position(|f| f == at)).collect()
         };
@@ -143,7 +146,7 @@ impl Plan {
         }
     }
 
-    /// What is left of the range behind a row.
+    /// Returns the part of the range that follows the row `last`.
     fn range(&self, last: Option<&Vec<Value>>) -> KeyRange {
         let mut range = self.request.range.clone();
         if let Some(last) = last {
@@ -159,7 +162,7 @@ impl Plan {
         let direction = if self.request.reverse { " DESC" } else { "" };
         let order = self.order.iter().map(|at| {
             let column = layout.column(*at);
-            // NULLs come last; the server has them first.
+            // Atoll sorts NULLs last, but the server sorts them first.
             let nullable = !layout.table.columns[*at].not_null && !layout.key.contains(at);
             let nulls = if nullable { format!("{column} IS NULL{direction}, ") } else { String::new() };
             format!("{nulls}{column}{direction}")
@@ -224,7 +227,7 @@ async fn number_of_rows(link: &Link, plan: &Plan, clause: &str) -> Result<usize>
     Ok(rows.first().map_or(0, |row| usize::try_from(number(row, 0)).unwrap_or_default()))
 }
 
-/// A scan in portions.
+/// A paged scan.
 pub(super) struct Cursor {
     inner: Arc<Inner>,
     link: Arc<Link>,
@@ -232,20 +235,20 @@ pub(super) struct Cursor {
     progress: tokio::sync::Mutex<Progress>,
 }
 
-/// How far it has come.
+/// The position and buffered batches of a scan.
 struct Progress {
     ready: VecDeque<RecordBatch>,
-    /// The values of the order in the last row that was read.
+    /// The sort key of the last row read.
     last: Option<Vec<Value>>,
-    /// Rows of the portion that comes next.
+    /// The number of rows to request for the next page.
     asked: usize,
-    /// Rows that may still come.
+    /// The number of rows that the limit still allows.
     left: Option<usize>,
     done: bool,
     coming: Option<JoinHandle<Result<Portion>>>,
 }
 
-/// What one statement has brought.
+/// The rows that one statement returned.
 struct Portion {
     batches: VecDeque<RecordBatch>,
     rows: usize,
@@ -271,10 +274,11 @@ impl Cursor {
         }
     }
 
-    /// The portion that comes next.
+    /// Waits for the next page, and starts fetching it unless it is being prefetched.
     async fn portion(&self, progress: &mut Progress) -> Result<Portion> {
         let coming = progress.coming.take().unwrap_or_else(|| tokio::spawn(self.fetch(progress)));
-        self.inner.noting_failure(coming.await.map_err(|e| Error::internal(format!("a scan at a site: {e}")))?)
+        self.inner
+            .noting_failure(coming.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?)
     }
 
     fn fetch(&self, progress: &Progress) -> impl Future<Output = Result<Portion>> + Send + use<> {
@@ -286,7 +290,7 @@ impl Cursor {
         }
     }
 
-    /// Reads what is left, before something is written.
+    /// Buffers all remaining rows. Called before a write.
     pub(super) async fn read_to_the_end(&self) -> Result<()> {
         let mut progress = self.progress.lock().await;
         if progress.coming.is_some() {
@@ -306,7 +310,7 @@ impl Cursor {
         Ok(())
     }
 
-    /// Reads all, and remembers what was read.
+    /// Reads all rows in one statement and records them in the statement's read set.
     async fn read_at_once(&self) -> Result<()> {
         let mut progress = self.progress.lock().await;
         if progress.done {
@@ -339,18 +343,18 @@ impl Progress {
     }
 }
 
-/// Which rows to read.
+/// The parameters of one fetch.
 struct Read<'a> {
-    /// Those behind this one.
+    /// The sort key after which to start.
     last: Option<&'a Vec<Value>>,
     limit: Option<usize>,
-    /// Bytes at most; where there is such a bound, nothing can be read later.
+    /// The maximum number of bytes, or `usize::MAX` for a page. A bounded fetch is the last one of its scan.
     bound: usize,
-    /// They have to be locked.
+    /// True if the rows must be locked.
     locked: bool,
 }
 
-/// Reads rows. `see` is given the key and all columns of each, where there is a bound.
+/// Fetches rows. In a bounded fetch, `on_row` is called with the key and all columns of each row.
 async fn fetch(
     link: &Link,
     plan: &Plan,
@@ -408,8 +412,8 @@ async fn fetch_as(
 fn too_large(plan: &Plan) -> Error {
     Error::new(
         ErrorKind::OutOfMemory,
-        format!("more than {} MiB of table \"{}\" to be kept", MAX_BUFFERED >> 20, plan.layout.table.name),
+        format!("cannot buffer more than {} MiB of table \"{}\"", MAX_BUFFERED >> 20, plan.layout.table.name),
     )
-    .detail("In a transaction that writes, a MySQL site's rows have to be read at once.")
-    .hint("Read them before the first write, in ISOLATION LEVEL REPEATABLE READ, or in another transaction.")
+    .detail("In a transaction that writes, a scan of a MySQL site must be buffered in memory.")
+    .hint("Read the rows before the first write, use ISOLATION LEVEL REPEATABLE READ, or use a separate transaction.")
 }

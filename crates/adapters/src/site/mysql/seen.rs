@@ -1,71 +1,74 @@
-//! What a statement in `ReadCommitted` has seen, so that a row that has changed since can be told from one that has not.
+//! Tracks the rows that a `ReadCommitted` statement has read, to detect whether a row has changed by the time it is
+//! locked.
 //!
-//! The server gives no version of a row, so values are compared: a row that is what it was has not changed, whatever happened in between.
-//! As long as the transaction only reads, a statement reads in one snapshot, which is kept to its end and asked for the rows that are
-//! being locked ([`Seen::view`]). Once it writes, each scan has a snapshot of its own, and what it returned is remembered as
-//! one number per key and one per row.
+//! The server does not expose row versions, so values are compared. A row with the same values counts as unchanged,
+//! even if it was updated in between.
 //!
-//! Invariant: what is said to be unchanged is what the statement has seen, or it has not seen it at all; what is not known is said to have
-//! changed.
+//! While the transaction only reads, a statement uses one snapshot. That snapshot is kept until the statement ends and
+//! is queried for the rows being locked ([`Seen::view`]). Once the transaction writes, each scan has its own snapshot,
+//! and a hash of each key and row that it returned is recorded.
+//!
+//! Invariant: a row is reported as unchanged only if it equals what the statement read, or the statement did not read
+//! it. If that is unknown, the row is reported as changed.
 
 use super::link::Link;
 use atoll_model::{Row, Value, hash_values};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Rows remembered of one statement.
+/// The maximum number of rows recorded for one statement.
 const MAX_ROWS: usize = 1_000_000;
 
-/// What a statement has seen.
+/// The rows that a statement has read.
 #[derive(Default)]
 pub(super) struct Seen {
-    /// It has read something.
+    /// True if the statement has read anything.
     anything: bool,
-    /// The snapshot in which it has read.
+    /// The transaction whose snapshot the statement has read.
     view: Option<Arc<Link>>,
-    /// It has read rows that are not remembered.
+    /// True if some rows were read but not recorded.
     gaps: bool,
-    /// By key: the row, `None` if there was none.
+    /// The row hash by key hash, or `None` if there was no row.
     rows: HashMap<u64, Option<u64>>,
 }
 
-/// What is known of a row that was just locked.
+/// What the statement had read for a row that it has just locked.
 pub(super) enum Before {
-    /// It was this (as [`number_of`] has it).
+    /// The row's hash ([`number_of`]), or `None` if there was no row.
     Row(Option<u64>),
-    /// The snapshot knows.
+    /// The row must be looked up in the retained snapshot.
     Ask,
-    /// The statement has not seen it.
+    /// The statement has not read the row.
     Unseen,
-    /// Nobody knows any more.
+    /// The statement may have read the row, but there is no record of it.
     Forgotten,
 }
 
-/// The number under which a row is remembered.
+/// Returns the hash under which a row's values are recorded.
 pub(super) fn number_of(row: &Row) -> u64 {
     hash_values(&row.iter().collect::<Vec<_>>())
 }
 
-/// The number under which a key of a fragment is remembered.
+/// Returns the hash of a fragment id and a key.
 pub(super) fn key_number(fragment: atoll_model::FragmentId, key: &[Value]) -> u64 {
     let fragment = Value::Int8(i64::from(fragment.0));
     hash_values(&std::iter::once(&fragment).chain(key).collect::<Vec<_>>())
 }
 
 impl Seen {
-    /// It has read in a snapshot, which is kept if it can be.
+    /// Records that the statement has read in a snapshot. `None` means that the snapshot could not be retained.
     pub(super) fn keep_view(&mut self, view: Option<Arc<Link>>) {
         self.anything = true;
         self.gaps |= view.is_none();
         self.view = view;
     }
 
-    /// The snapshot in which it has read.
+    /// Returns the retained snapshot's transaction.
     pub(super) fn view(&self) -> Option<Arc<Link>> {
         self.view.clone()
     }
 
-    /// It has read a row, or found none.
+    /// Records a row that was read, or the absence of one.
     pub(super) fn saw(&mut self, key: u64, row: Option<u64>) {
         self.anything = true;
         if self.rows.len() < MAX_ROWS || self.rows.contains_key(&key) {
@@ -75,21 +78,21 @@ impl Seen {
         }
     }
 
-    /// It has made a row what it is, or knows it under its lock.
+    /// Records the current value of a row that the statement has written or locked.
     pub(super) fn made(&mut self, key: u64, row: Option<u64>) {
         if self.anything {
             self.saw(key, row);
         }
     }
 
-    /// What it has made may be undone.
+    /// Discards the records and the snapshot after a rollback, which may have undone recorded writes.
     pub(super) fn undone(&mut self) {
         self.rows.clear();
         self.view = None;
         self.gaps = self.anything;
     }
 
-    /// What is known of a row.
+    /// Returns what the statement had read for a key.
     pub(super) fn before(&self, key: u64) -> Before {
         match self.rows.get(&key) {
             _ if !self.anything => Before::Unseen,

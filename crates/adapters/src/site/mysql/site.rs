@@ -1,10 +1,10 @@
-//! The site: its connections, what is known of its tables, and the prepared transactions that it keeps.
+//! A MySQL site: its connection pools, cached table layouts and prepared transactions.
 //!
-//! A transaction that is prepared stays on its connection, because the server lets no other one end it while that is open: this process ends it
-//! there. Whoever else wants to (after a crash, another process) finds it by the ledger, and has the server close the
-//! connection if it must.
+//! A prepared transaction stays on its connection, because the server lets no other connection finish it while that one
+//! is open. This process finishes it there. Another process, or this one after a crash, finds it in the ledger and
+//! kills the connection if necessary.
 //!
-//! Invariant: opening a site connects to nothing, so a site that is down hinders nobody who does not need it.
+//! Invariant: opening a site does not connect, so a site that is down affects only the operations that need it.
 
 use super::branch::MysqlBranch;
 use super::connection::{self, Flavor, Pool};
@@ -37,16 +37,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
-/// How long a purge waits for readers, in seconds, before it leaves it for another time.
+/// How long, in seconds, a purge waits for readers before it is postponed.
 const PURGE_PATIENCE: u32 = 1;
 
-/// Connections for what must not wait for transactions, and for what transactions wait for.
+/// The size of the control pool. It serves operations that must not wait for transactions, and operations that
+/// transactions wait for.
 const CONTROL_CONNECTIONS: usize = 2;
 
-/// How old a row of the ledger is, in seconds, when it is looked at whether its transaction has ended.
+/// The age in seconds from which a ledger row is deleted if its transaction has ended.
 const LEDGER_AGE: u32 = 60;
 
-/// How often a prepared transaction is asked for again while the server closes the connection that it is on.
+/// How many times to try finishing a prepared transaction while the server closes its connection.
 const ATTEMPTS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -57,7 +58,7 @@ pub struct MysqlSite {
     shared: Arc<Shared>,
 }
 
-/// What a site's branches share.
+/// The state that all branches of a site share.
 pub(super) struct Shared {
     pub(super) name: SiteName,
     pub(super) pool: Arc<Pool>,
@@ -68,17 +69,17 @@ pub(super) struct Shared {
     owner: Option<Owner>,
     ready: OnceCell<()>,
     clock: Clock,
-    /// What XA transactions of this process are called, with a number behind it.
+    /// The prefix of this process's XIDs. A sequence number is appended to it.
     run: String,
     transactions: AtomicU64,
-    /// Prepared transactions of this process, on their connections: no more than the pool has.
+    /// This process's prepared transactions and their connections. The pool size bounds their number.
     parked: Mutex<HashMap<PreparedName, Parked>>,
-    /// By fragment, of the newest definition seen; one for each copy at the site.
+    /// The layout of each replica at the site, for the latest definition seen.
     layouts: RwLock<HashMap<FragmentId, Arc<Layout>>>,
     statistics: Statistics,
 }
 
-/// A prepared transaction on its connection, and what is to be done when it is committed.
+/// A prepared transaction, its connection, and the cleanup to run when it is finished.
 struct Parked {
     link: Arc<Link>,
     xid: String,
@@ -89,19 +90,20 @@ struct Parked {
 struct Entry {
     name: String,
     xid: String,
-    /// The connection that has prepared it.
+    /// The id of the connection that prepared the transaction.
     session: u64,
-    /// Old enough to be looked at.
+    /// True if the row is older than [`LEDGER_AGE`].
     old: bool,
-    /// When it was made, in microseconds since 1970.
+    /// The time at which the row was written, in microseconds since the Unix epoch.
     since: Option<i64>,
 }
 
 impl MysqlSite {
-    /// The site of this definition, which is a participant of its own. Connects to nothing yet. `owner`: whose its connections are, if there are several nodes.
+    /// Creates the site without connecting. The site is a separate participant. In a cluster, `owner` identifies the
+    /// node incarnation that owns its connections.
     ///
     /// # Errors
-    /// `InvalidParameterValue` for options that cannot be.
+    /// `InvalidParameterValue` for invalid options.
     pub fn open(site: &Definition, participant: ParticipantId, owner: Option<Owner>) -> Result<Arc<Self>> {
         let options = MysqlOptions::of(site)?;
         let name = SiteName(site.name.clone());
@@ -126,10 +128,10 @@ impl MysqlSite {
     }
 }
 
-/// A number that no other process, and no other site of this one, draws.
+/// Generates a random id that is unique across processes and sites.
 fn run_number() -> String {
     use std::hash::{BuildHasher as _, RandomState};
-    // Two keys of the standard library's, which are random and differ at each call.
+    // Each `RandomState` has different random keys.
     let draw = || RandomState::new().hash_one(std::process::id());
     format!("{:016x}{:016x}", draw(), draw())
 }
@@ -141,17 +143,17 @@ impl fmt::Debug for MysqlSite {
 }
 
 impl Shared {
-    /// A time that no earlier call has got.
+    /// Returns a unique timestamp.
     pub(super) fn clock(&self) -> Timestamp {
         self.clock.now()
     }
 
-    /// A name for an XA transaction that no other has, anywhere.
+    /// Returns a globally unique XID.
     pub(super) fn fresh_xid(&self) -> String {
         format!("{}-{}", self.run, self.transactions.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// The layout of a copy.
+    /// Returns the layout of a replica.
     pub(super) fn layout(&self, at: &Replica) -> Result<Arc<Layout>> {
         if let Some(layout) = self.layouts.read().get(&at.fragment)
             && Arc::ptr_eq(&layout.table, &at.table)
@@ -163,24 +165,25 @@ impl Shared {
         Ok(layout)
     }
 
-    /// A connection for the site's own business, on which each statement stands for itself. `begin` goes ahead of the first.
+    /// Returns a control connection in autocommit mode. The `begin` commands run before its first statement.
     pub(super) async fn control(&self, begin: &str) -> Result<Link> {
         let lease = self.control.get().await?;
         Ok(Link::begin(lease, self.name.clone(), self.control.clone(), Kind::Single, begin))
     }
 
-    /// Makes sure that Atoll's own tables are there.
+    /// Creates Atoll's system tables if they do not exist.
     pub(super) async fn ensure(&self) -> Result<()> {
         self.ready.get_or_try_init(async || self.system.ensure(&self.control("").await?).await).await.map(|_| ())
     }
 
-    /// A name for an index that none has had before, so that one that is left over is never taken for another.
+    /// Returns an index name that has never been used, so that a leftover index is never mistaken for a new one.
     pub(super) fn fresh_index(&self, index: IndexId) -> String {
         let run = &self.run[self.run.len() - 12..];
         format!("i{index}_{run}{}", self.transactions.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Whether an index counts, or will if a transaction commits, or is not to count any more only if one does.
+    /// Returns true if an index is registered, including when an uncommitted transaction is adding or removing its
+    /// registration.
     pub(super) async fn counts(&self, fragment: FragmentId, index: &str) -> Result<bool> {
         if index == "PRIMARY" {
             return Ok(true);
@@ -201,7 +204,7 @@ impl Shared {
         Ok(false)
     }
 
-    /// Keeps a prepared transaction on its connection until it is ended.
+    /// Keeps a prepared transaction on its connection until it is finished.
     pub(super) fn park(&self, name: PreparedName, link: Arc<Link>, xid: String, leftovers: Leftovers) {
         self.parked.lock().insert(name, Parked { link, xid, leftovers });
     }
@@ -222,20 +225,20 @@ impl Shared {
         Ok(())
     }
 
-    /// The names of prepared XA transactions.
+    /// Returns the XIDs of the prepared XA transactions.
     async fn prepared(&self, link: &Link) -> Result<HashSet<String>> {
-        // Columns: format, length of the first part, length of the second, both.
+        // The columns are `formatID`, `gtrid_length`, `bqual_length` and `data`.
         Ok(link.text("XA RECOVER").await?.iter().map(|row| string(row, 3)).collect())
     }
 
-    /// The ledger, in the order of its names.
+    /// Reads the ledger, ordered by name.
     async fn ledger(&self, link: &Link) -> Result<Vec<Entry>> {
         let branches = &self.system.branches;
         let sql = format!(
             "SELECT name, xid, session, made < UTC_TIMESTAMP() - INTERVAL {LEDGER_AGE} SECOND, \
              TIMESTAMPDIFF(MICROSECOND, '1970-01-01', made) FROM {branches} ORDER BY name"
         );
-        // Also what is not committed: that is what is looked for.
+        // The rows of prepared transactions are not committed yet.
         link.execute("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").await?;
         match link.text(&sql).await {
             Ok(rows) => {
@@ -248,16 +251,16 @@ impl Shared {
                 };
                 Ok(rows.iter().map(read).collect())
             }
-            // Nothing was ever prepared here.
+            // No transaction has ever been prepared at this site.
             Err(e) if matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => Ok(vec![]),
             Err(e) => Err(e),
         }
     }
 
-    /// Deletes rows of transactions that have ended.
+    /// Deletes the ledger rows of finished transactions.
     async fn tidy(&self, link: &Link, names: &[String]) -> Result<()> {
         for names in names.chunks(1000) {
-            // What is not committed after all is locked, and left for another time.
+            // A row that is still uncommitted is locked. Time out quickly and leave it for a later call.
             let sql = format!(
                 "SET SESSION innodb_lock_wait_timeout = 1; SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
                  DELETE FROM {} WHERE name IN ({})",
@@ -269,14 +272,15 @@ impl Shared {
         Ok(())
     }
 
-    /// Prepared branches, with what the ledger knows of them. What is too old in the ledger goes.
+    /// Lists the prepared branches from the ledger, and deletes old rows of finished ones.
     async fn listed(&self) -> Result<Vec<PreparedBranch>> {
         let link = self.control("").await?;
-        // A replica may have yet to do what was prepared at its primary. Whoever makes it the primary lets it take writes after that.
+        // A standby may not have replayed the primary's prepared transactions yet. It becomes writable only after it
+        // has done so and is promoted.
         if link.text("SELECT @@global.read_only + 0").await?.first().is_some_and(|row| number(row, 0) != 0) {
-            return Err(self
-                .name
-                .unavailable("the server is read-only: it may be a replica, which does not tell what is prepared"));
+            return Err(self.name.unavailable(
+                "the server is read-only and may be a standby, which cannot list prepared transactions reliably",
+            ));
         }
         let parked: Vec<PreparedName> = self.parked.lock().keys().cloned().collect();
         let ledger = self.ledger(&link).await?;
@@ -286,17 +290,17 @@ impl Shared {
         if !old.is_empty()
             && let Err(error) = self.tidy(&link, &old).await
         {
-            tracing::debug!(site = self.name.0, %error, "the ledger is not tidied");
+            tracing::debug!(site = self.name.0, %error, "could not delete old rows from the prepared transaction ledger");
         }
-        // What another process has ended need not be kept any longer.
+        // Release the connections of transactions that another process has finished.
         self.parked.lock().retain(|name, at| prepared.contains(&at.xid) || !parked.contains(name));
-        // Of what is not a name, nobody here is the author.
+        // Skip invalid names, which Atoll cannot have written.
         let branch =
             |entry: Entry| Some(PreparedBranch { name: PreparedName::new(entry.name).ok()?, since: entry.since });
         Ok(there.into_iter().filter_map(branch).collect())
     }
 
-    /// Connections of nodes' runs that are over.
+    /// Returns the ids of the connections that belong to ended node incarnations.
     async fn sessions_of(&self, link: &Link, owner: &Owner, lost: Lost) -> Result<Vec<u64>> {
         let has = |mark: String| format!("IS_USED_LOCK(CONCAT({}, ID)) = ID", literal(&mark));
         let those = match lost {
@@ -310,7 +314,7 @@ impl Shared {
         Ok(rows.iter().map(|row| number(row, 0)).collect())
     }
 
-    /// Ends a prepared transaction that is on no connection of this process.
+    /// Finishes a prepared transaction that is not on one of this process's connections.
     async fn finish_elsewhere(&self, name: &PreparedName, verb: &str) -> Result<Finished> {
         let link = self.control("").await?;
         for _ in 0..ATTEMPTS {
@@ -318,7 +322,7 @@ impl Shared {
             let Some(Entry { xid, session, .. }) = ledger.into_iter().find(|entry| entry.name == name.as_str()) else {
                 return Ok(Finished::Missing);
             };
-            // After the ledger: what has ended since is not listed any more.
+            // Check this after reading the ledger, so that a transaction that has just finished is not listed.
             if !self.prepared(&link).await?.contains(&xid) {
                 return Ok(Finished::Missing);
             }
@@ -327,15 +331,15 @@ impl Shared {
                 Err(e) if e.kind() == ErrorKind::UndefinedObject => {}
                 Err(e) => return Err(e),
             }
-            // It is on a connection that is still open. Closing it leaves it prepared.
+            // The transaction's connection is still open. Killing it leaves the transaction prepared.
             match link.text(&format!("KILL {session}")).await {
                 Err(e) if e.kind() == ErrorKind::InsufficientPrivilege => return Err(e),
-                // It is gone already.
+                // The connection may already be closed.
                 _ => {}
             }
             tokio::time::sleep(PAUSE).await;
         }
-        Err(self.name.unavailable(format!("transaction {name} is held by a connection")))
+        Err(self.name.unavailable(format!("prepared transaction {name} is still held by another connection")))
     }
 }
 
@@ -354,7 +358,8 @@ impl Site for MysqlSite {
     }
 
     fn is_down(&self) -> bool {
-        // Whichever needed a connection first has found out: commits are finished over the other pool than statements.
+        // Either pool may have detected the failure first: statements use the main pool, and finishing transactions
+        // uses the control pool.
         self.shared.pool.is_down() || self.shared.control.is_down()
     }
 
@@ -367,7 +372,7 @@ impl Site for MysqlSite {
     }
 
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
-        // The connection is taken with the first statement, when it is known what for.
+        // The connection is acquired by the first statement, which determines the kind of transaction.
         Ok(Arc::new(MysqlBranch::new(self.shared.clone(), options)))
     }
 
@@ -376,11 +381,11 @@ impl Site for MysqlSite {
             let shared = self.shared.clone();
             runtime.spawn(async move {
                 if let Err(error) = shared.ask_statistics(fragment).await {
-                    tracing::debug!(site = shared.name.0, %error, "no statistics");
+                    tracing::debug!(site = shared.name.0, %error, "could not fetch table statistics");
                 }
             });
         });
-        // Others write to the site, too: no two answers promise the same content.
+        // Other clients may write to the site, so the modification count must differ on every call.
         FragmentStatistics { modifications: self.shared.clock().0, ..known }
     }
 
@@ -391,22 +396,24 @@ impl Site for MysqlSite {
     fn statement(&self, query: &SiteQuery) -> Result<String> {
         let statement = Statement::new(query, |replica| self.shared.layout(replica))?;
         if statement.is_scan() {
-            // The server has no cursors: a scan is read in portions, a query is not.
-            return Err(Error::unsupported("all rows of a copy at a MySQL site in one answer"));
+            // The server has no cursors. A scan is read in pages, but a query would be one large result.
+            return Err(Error::unsupported("a full scan as a single query is not supported at a MySQL site"));
         }
         statement.sql(false, "")
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
         let schema = &self.shared.options.schema;
-        // Adopted tables have other names, and stay. Who still reads this one is not waited for: others would queue up behind.
+        // Adopted tables have other names and are never dropped. Wait only briefly for readers, because other
+        // statements would queue behind the DROP.
         let link = self.shared.control(&format!("SET SESSION lock_wait_timeout = {PURGE_PATIENCE}")).await?;
         let table = format!("{}.{}", quote(schema), quote(&table_name(fragment)));
         link.execute(&format!("DROP TABLE IF EXISTS {table}")).await?;
         let forgetting = format!("DELETE FROM {} WHERE fragment = {}", self.shared.system.parts, fragment.0);
         match link.execute(&forgetting).await {
             Err(e) if !matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => return Err(e),
-            // The database was emptied while this process ran, and `ensure` does not look a second time.
+            // The database was emptied while this process was running. Recreate the system tables, because `ensure`
+            // checks only once.
             Err(_) if self.shared.ready.initialized() => self.shared.system.ensure(&link).await?,
             _ => {}
         }
@@ -418,7 +425,7 @@ impl Site for MysqlSite {
     async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
         let system = ["information_schema", "mysql", "performance_schema", "sys"];
         if system.iter().any(|name| name.eq_ignore_ascii_case(schema)) {
-            return Err(Error::new(ErrorKind::InvalidSchema, format!("database \"{schema}\" is the server's own")));
+            return Err(Error::new(ErrorKind::InvalidSchema, format!("database \"{schema}\" is a system database")));
         }
         let link = self.shared.control("").await?;
         let missing = || {
@@ -454,7 +461,7 @@ impl Site for MysqlSite {
              JOIN information_schema.innodb_trx b ON b.trx_id = w.{blocking}"
         );
         let rows = link.text(&sql).await?;
-        // A prepared transaction without a connection waits for nobody.
+        // Skip blockers without a connection. They are prepared transactions, which never wait.
         Ok(rows.iter().map(|row| (number(row, 0), number(row, 1))).filter(|(_, holds)| *holds != 0).collect())
     }
 
@@ -474,9 +481,9 @@ impl Site for MysqlSite {
                 }
                 Ok(Finished::Now)
             }
-            // The connection is gone, or in no state to tell: the transaction is found by its name.
+            // The connection is lost or unusable, so find the transaction by its name.
             Err(error) => {
-                tracing::debug!(site = self.shared.name.0, %error, "a prepared transaction has lost its connection");
+                tracing::debug!(site = self.shared.name.0, %error, "could not finish prepared transaction on its own connection");
                 drop(link);
                 self.shared.finish_elsewhere(name, verb).await
             }
@@ -508,7 +515,7 @@ impl Site for MysqlSite {
         let link = self.shared.control("").await?;
         let ending = async {
             loop {
-                // They are listed until what they had under way is undone.
+                // A killed connection stays listed until its transaction has been rolled back.
                 let sessions = self.shared.sessions_of(&link, owner, lost).await?;
                 if sessions.is_empty() {
                     return Ok(());
@@ -516,7 +523,7 @@ impl Site for MysqlSite {
                 for session in sessions {
                     match link.text(&format!("KILL {session}")).await {
                         Err(error) if error.kind() == ErrorKind::InsufficientPrivilege => return Err(error),
-                        // It is gone already.
+                        // The connection may already be closed.
                         _ => {}
                     }
                 }
@@ -527,7 +534,7 @@ impl Site for MysqlSite {
     }
 }
 
-/// Parameters that are numbers.
+/// Converts integers to statement parameters.
 pub(super) fn numbers(values: impl IntoIterator<Item = u64>) -> Params {
     values.into_iter().map(Wire::UInt).collect()
 }

@@ -1,6 +1,7 @@
-//! The tables of a database, as the site's own catalog describes them, for adopting many at once.
+//! Lists the tables of a database from the server's catalog, for adopting many at once.
 //!
-//! Invariant: what is told of a table is enough to adopt it, or says why that cannot be. Views and tables of other engines than InnoDB are not told.
+//! Invariant: a table's description is sufficient to adopt it, or states why it cannot be adopted. Views and non-InnoDB
+//! tables are omitted.
 
 use super::connection::Flavor;
 use super::layout::literal;
@@ -12,11 +13,11 @@ use atoll_ports::site::{SiteColumn, SiteTable};
 use mysql_async::{Row, Value};
 use std::collections::BTreeMap;
 
-/// What is asked of each column, from the first place on that [`declared`] reads.
+/// The `information_schema.COLUMNS` fields that [`declared`] reads. They must come first in the select list.
 pub(super) const COLUMNS: &str = "COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_MAXIMUM_LENGTH, NUMERIC_PRECISION, \
      NUMERIC_SCALE, CHARACTER_SET_NAME, IS_NULLABLE, COLLATION_NAME, DATETIME_PRECISION, EXTRA";
 
-/// How a column is declared.
+/// Parses a column's declared type from a catalog row.
 pub(super) fn declared(row: &Row) -> Declared {
     Declared {
         base: string(row, 1).to_lowercase(),
@@ -29,14 +30,14 @@ pub(super) fn declared(row: &Row) -> Declared {
     }
 }
 
-/// Whether the server itself fills a column in, or changes it.
+/// Returns true if the server generates or updates the column's values.
 pub(super) fn is_made_there(extra: &str) -> bool {
     let extra = extra.to_lowercase();
-    // MySQL says `DEFAULT_GENERATED` of a default that is an expression.
+    // MySQL reports `DEFAULT_GENERATED` for an ordinary expression default.
     extra.replace("default_generated", "").contains("generated") || extra.contains("on update")
 }
 
-/// The tables of a database; `None`: there is no such database.
+/// Returns the tables of a database, or `None` if it does not exist.
 pub(super) async fn tables(link: &Link, schema: &str) -> Result<Option<Vec<SiteTable>>> {
     let name = literal(schema);
     let known = format!("SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = {name}");
@@ -64,7 +65,7 @@ pub(super) async fn tables(link: &Link, schema: &str) -> Result<Option<Vec<SiteT
     for row in link.text(&sql).await? {
         let columns = indexes.entry((string(&row, 0), string(&row, 1))).or_insert_with(|| Some(vec![]));
         match columns {
-            // A prefix or an expression is no column.
+            // Skip indexes on a prefix or an expression.
             _ if number(&row, 3) == 0 => *columns = None,
             Some(columns) => columns.push(string(&row, 2)),
             None => {}
@@ -85,7 +86,7 @@ fn column(row: &Row, flavor: Flavor) -> SiteColumn {
     let (declared, extra) = (declared(row), string(row, 10));
     let ty = types::of_site(&declared);
     let counts = extra.to_lowercase().contains("auto_increment");
-    // The next number; a table that has none yet begins with one.
+    // The next AUTO_INCREMENT value, or 1 if the table has none yet.
     let start = i64::try_from(number(row, 12)).unwrap_or(i64::MAX).max(1);
     let sequence = counts.then(|| NewSequence {
         name: String::new(),
@@ -110,19 +111,19 @@ fn column(row: &Row, flavor: Flavor) -> SiteColumn {
         not_null: string(row, 7) == "NO",
         default: default.filter(|_| sequence.is_none()),
         sequence,
-        problem: is_made_there(&extra).then_some("the site generates its values, or changes them"),
+        problem: is_made_there(&extra).then_some("the site generates or updates its values"),
     }
 }
 
-/// A default as an expression.
+/// Converts a column default to an SQL expression.
 fn default_of(flavor: Flavor, ty: &Option<SqlType>, text: &str, extra: &str) -> Option<String> {
     let is_expression = flavor == Flavor::MariaDb || extra.to_lowercase().contains("default_generated");
     Some(match (ty, text) {
-        // MariaDB writes so that there is none.
+        // MariaDB reports a missing default as `NULL`.
         (_, "NULL") if is_expression => return None,
         (Some(SqlType::Bool), "0") => "false".into(),
         (Some(SqlType::Bool), "1") => "true".into(),
-        // MySQL writes a constant as it is.
+        // MySQL reports a constant default without quotes.
         _ if is_expression => text.to_owned(),
         _ => literal(text),
     })

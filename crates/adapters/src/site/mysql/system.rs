@@ -1,31 +1,31 @@
-//! Atoll's own tables at a site, in the database where it makes its tables.
+//! Atoll's system tables at a site, in the database where it creates its tables.
 //!
-//! * `atoll_branches`, the ledger: which XA transaction was prepared under which name. A row is written by the transaction itself, just before
-//!   it is prepared, and read without regard to isolation, so it is there if and only if the transaction is. What is left of it after a
-//!   commit is deleted some time later.
-//! * `atoll_locks`: one row for each number by which values are locked ([`VALUES`]) or whole orders ([`ORDERS`]). Locks of rows
-//!   last until the transaction ends, also when it is prepared, which `GET_LOCK` does not give. Values that share a number merely wait for
-//!   each other.
-//! * `atoll_parts`: which tables and indexes committed transactions have made, one row for each. As the server's DDL cannot be undone,
-//!   a table or an index without a row here is left over from a transaction that was, and does not count.
+//! * `atoll_branches`, the ledger, maps the names of prepared transactions to XIDs. A transaction writes its own row
+//!   just before it is prepared, and the ledger is read at READ UNCOMMITTED, so the row exists exactly while the
+//!   transaction does. Rows of committed transactions are deleted later.
+//! * `atoll_locks` has one row for each lock number of values ([`VALUES`]) and of whole indexes ([`ORDERS`]). Unlike
+//!   `GET_LOCK` locks, row locks last until the transaction ends, even if it is prepared. Values that hash to the same
+//!   number only cause extra waiting.
+//! * `atoll_parts` registers each table and index that a committed transaction has created. The server cannot roll DDL
+//!   back, so a table or index without a row here is left over from a rollback and is ignored.
 //!
-//! Invariant: these tables are complete before the first transaction that locks or writes.
+//! Invariant: these tables are complete before the first transaction locks or writes.
 
 use super::layout::quote;
 use super::link::Link;
 use atoll_model::{Error, ErrorKind, Result};
 use std::time::Duration;
 
-/// Numbers for values.
+/// The number of lock rows for values.
 pub(super) const VALUES: u64 = 65_536;
 
-/// Numbers for orders, after those for values.
+/// The number of lock rows for whole indexes. They follow those for values.
 pub(super) const ORDERS: u64 = 1024;
 
-/// How often the making of the tables is tried again when another Atoll does the same.
+/// The maximum number of retries if another Atoll process is creating the tables concurrently.
 const ATTEMPTS: u32 = 5;
 
-/// The tables' names in statements.
+/// The quoted, qualified names of the system tables.
 #[derive(Debug)]
 pub(super) struct System {
     schema: String,
@@ -45,7 +45,7 @@ impl System {
         }
     }
 
-    /// Makes what is not there.
+    /// Creates and fills any missing system tables.
     pub(super) async fn ensure(&self, link: &Link) -> Result<()> {
         for attempt in 0.. {
             let outcome = if self.is_complete(link).await? { Ok(()) } else { self.make(link).await };
@@ -60,7 +60,7 @@ impl System {
     }
 
     async fn is_complete(&self, link: &Link) -> Result<bool> {
-        // `atoll_parts` is made last.
+        // `atoll_parts` is created last.
         let sql = format!("SELECT (SELECT COUNT(*) FROM {}), (SELECT COUNT(*) FROM {})", self.locks, self.parts);
         match link.text(&sql).await {
             Ok(rows) => Ok(rows.first().is_some_and(|row| super::values::number(row, 0) == VALUES + ORDERS)),
@@ -70,7 +70,7 @@ impl System {
     }
 
     async fn make(&self, link: &Link) -> Result<()> {
-        // Whoever may not create a database may use one that is there.
+        // A user who may not create the database can still use an existing one.
         match link.execute(&format!("CREATE DATABASE IF NOT EXISTS {}", self.schema)).await {
             Err(e) if e.kind() != ErrorKind::InsufficientPrivilege => return Err(e),
             _ => {}
@@ -108,6 +108,6 @@ impl System {
         if self.is_complete(link).await? {
             return Ok(());
         }
-        Err(Error::internal(format!("the table {} is not what it was made to be", self.locks)))
+        Err(Error::internal(format!("lock table {} has an unexpected number of rows", self.locks)))
     }
 }

@@ -1,27 +1,28 @@
-//! Which type of MySQL holds which of Atoll's: one function each way. `docs/types.md` shows both as a table.
+//! Maps Atoll's types to MySQL column types and back. `docs/types.md` lists both mappings.
 //!
-//! Invariant: a value that a column can hold comes back as it was, and values are ordered as everywhere in Atoll.
+//! Invariant: any value that a column can hold is read back unchanged, and values sort as they do elsewhere in Atoll.
 
 use super::connection::Flavor;
 use crate::site::orders;
 use atoll_model::{Column, Error, MAX_SECOND_DIGITS, Result, SqlType, Table};
 
-/// Bytes of an index entry at most (InnoDB's, of rows in its dynamic format).
+/// The maximum size of an InnoDB index key in bytes, with the DYNAMIC row format.
 const ENTRY: usize = 3072;
 
-/// Bytes of a character at most.
+/// The maximum size of a character in bytes.
 const CHARACTER: usize = 4;
 
-/// Bytes set aside for each column of an index that is not a text.
+/// The bytes reserved for each fixed-size column of an index.
 const FIXED: usize = 40;
 
-/// A `varchar` up to this length is declared as one; longer ones take no room in a row that has no room.
+/// The longest `varchar` that is declared as VARCHAR. Longer ones become LONGTEXT, which does not count toward the row
+/// size limit.
 const SHORT: u32 = 255;
 
-/// Digits behind the point at most.
+/// The maximum scale of a decimal.
 const MAX_SCALE: i8 = 30;
 
-/// Whether the type's length varies, so that an index cannot hold all values.
+/// Returns true if the type has variable length, so that some values may not fit in an index.
 fn varies(ty: &SqlType) -> bool {
     matches!(
         ty,
@@ -29,7 +30,7 @@ fn varies(ty: &SqlType) -> bool {
     )
 }
 
-/// How many characters (of `bytea`: bytes) each varying column of an index with these columns can have.
+/// Returns the maximum length of each variable-length column of an index, in characters (bytes for `bytea`).
 fn share(table: &Table, order: &[usize]) -> usize {
     let varying: Vec<&SqlType> = order.iter().map(|at| &table.columns[*at].ty).filter(|ty| varies(ty)).collect();
     let fixed = (order.len() - varying.len()) * FIXED;
@@ -37,14 +38,14 @@ fn share(table: &Table, order: &[usize]) -> usize {
     ENTRY.saturating_sub(fixed) / weight.max(1)
 }
 
-/// The length to which a column is confined by the key and the indexes that it is in. Beginnings of values would do for an index that is
-/// not unique, but the server also sorts by no more than a beginning.
+/// Returns the length limit that the key and indexes impose on a column. A prefix index would suffice for a non-unique
+/// index, but the server also sorts by a prefix only.
 pub(super) fn confinement(table: &Table, at: usize) -> Result<Option<usize>> {
     let orders = orders::all(table)?;
     Ok(orders.iter().filter(|order| order.contains(&at)).map(|order| share(table, order)).min())
 }
 
-/// The type with which the column at a position is declared at the site, collation included.
+/// Returns the site's column type, including the collation, for the column at a position.
 pub(super) fn declared(table: &Table, at: usize, flavor: Flavor) -> Result<String> {
     let column = &table.columns[at];
     let confined =
@@ -59,7 +60,7 @@ pub(super) fn declared(table: &Table, at: usize, flavor: Flavor) -> Result<Strin
         (SqlType::Float8, _) => "DOUBLE".into(),
         (SqlType::Numeric(None), _) => format!("DECIMAL(38,{})", atoll_model::UNCONSTRAINED_SCALE),
         (SqlType::Numeric(Some((_, s))), _) if !(0..=MAX_SCALE).contains(s) => {
-            return refused(column, "MySQL has at most 30 digits behind the point.");
+            return refused(column, "MySQL supports at most 30 digits after the decimal point.");
         }
         (SqlType::Numeric(Some((p, s))), _) => format!("DECIMAL({p},{s})"),
         (SqlType::Varchar(Some(n)) | SqlType::Char(n), None) if *n <= SHORT => collated(format!("VARCHAR({n})")),
@@ -70,7 +71,7 @@ pub(super) fn declared(table: &Table, at: usize, flavor: Flavor) -> Result<Strin
         (SqlType::Bytea, Some(limit)) => format!("VARBINARY({limit})"),
         (SqlType::Date, _) => "DATE".into(),
         (SqlType::Time(digits), _) => format!("TIME({})", digits.unwrap_or(MAX_SECOND_DIGITS)),
-        // TIMESTAMP ends in 2038.
+        // Use DATETIME, because the range of TIMESTAMP ends in 2038.
         (SqlType::Timestamp(digits) | SqlType::TimestampTz(digits), _) => {
             format!("DATETIME({})", digits.unwrap_or(MAX_SECOND_DIGITS))
         }
@@ -78,12 +79,12 @@ pub(super) fn declared(table: &Table, at: usize, flavor: Flavor) -> Result<Strin
         (SqlType::Inet, _) => "VARCHAR(43) CHARACTER SET ascii COLLATE ascii_bin".into(),
         (SqlType::Interval, _) => "VARCHAR(100) CHARACTER SET ascii COLLATE ascii_bin".into(),
         (SqlType::Array(item), _) if matches!(**item, SqlType::Array(_)) => {
-            return refused(column, "Arrays of arrays are not stored.");
+            return refused(column, "Nested arrays cannot be stored.");
         }
         (SqlType::Array(_), Some(_)) => {
             return refused(
                 column,
-                "An array is a text there, which is ordered otherwise, so it cannot be part of a key or an index.",
+                "MySQL sites store arrays as text, which sorts differently, so an array cannot be part of a key or an index.",
             );
         }
         (_, None) => collated("LONGTEXT".into()),
@@ -99,12 +100,12 @@ fn refused<T>(column: &Column, why: &str) -> Result<T> {
     .detail(why))
 }
 
-/// Whether values of the type are ordered by a collation.
+/// Returns true if values of the type are ordered by a collation.
 pub(super) fn is_text(ty: &SqlType) -> bool {
     matches!(ty, SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json | SqlType::Jsonb)
 }
 
-/// What the server says of a column.
+/// A column's type as the server's catalog describes it.
 #[derive(Debug)]
 pub(super) struct Declared {
     /// `DATA_TYPE`
@@ -114,19 +115,20 @@ pub(super) struct Declared {
     pub(super) length: u64,
     pub(super) precision: u64,
     pub(super) scale: u64,
-    /// Digits of a second.
+    /// The number of fractional second digits.
     pub(super) fraction: u64,
     /// `CHARACTER_SET_NAME`, if it has one.
     pub(super) characters: String,
 }
 
-/// The type of a site's column. `None`: one whose values Atoll cannot carry.
+/// Maps a site's column type to an Atoll type. Returns `None` if Atoll cannot represent its values.
 pub(super) fn of_site(column: &Declared) -> Option<SqlType> {
     if column.full.contains("unsigned") {
         return None;
     }
     let limited = || u32::try_from(column.length).ok();
-    // All six are no limit. The server itself does not round to fewer as Atoll does, so they are part of the type.
+    // Six digits mean unrestricted precision. A lower precision is part of the type, because the server does not round
+    // to it as Atoll does.
     let digits = || {
         let digits = u8::try_from(column.fraction).ok().filter(|digits| *digits <= MAX_SECOND_DIGITS)?;
         Some((digits < MAX_SECOND_DIGITS).then_some(digits))
@@ -137,7 +139,7 @@ pub(super) fn of_site(column: &Declared) -> Option<SqlType> {
         "tinyint" | "smallint" => SqlType::Int2,
         "mediumint" | "int" => SqlType::Int4,
         "bigint" => SqlType::Int8,
-        // With digits in its declaration, such a number is rounded.
+        // A float type that is declared with a precision rounds its values and is not supported.
         "float" if column.full == "float" => SqlType::Float4,
         "double" if column.full == "double" => SqlType::Float8,
         "decimal" if column.precision <= 38 => {
@@ -155,7 +157,8 @@ pub(super) fn of_site(column: &Declared) -> Option<SqlType> {
     })
 }
 
-/// Whether a site's column of one type holds exactly what a table's column of another does; `own`: Atoll has declared it.
+/// Returns true if a column of type `site` holds exactly the values of type `table`. `own` is true if Atoll created the
+/// column.
 pub(super) fn carries(site: &SqlType, table: &SqlType, own: bool) -> bool {
     let scale = atoll_model::UNCONSTRAINED_SCALE;
     match (site, table) {

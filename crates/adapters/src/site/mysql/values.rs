@@ -1,7 +1,7 @@
-//! Values on the wire: the driver's, both ways.
+//! Converts between Atoll's values and the driver's.
 //!
-//! Invariant: [`decode`] of what the server gives for [`encode`] of a value is the value; what the site's column cannot hold, or the
-//! type cannot, is an error, and never rounded or cut.
+//! Invariant: a value that is written with [`encode`] and read with [`decode`] is unchanged. A value that the site's
+//! column or Atoll's type cannot represent is an error; it is never rounded or truncated.
 
 use atoll_model::text::{civil_from_days, days_from_civil};
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, UNCONSTRAINED_SCALE, Value, Zone, text};
@@ -12,25 +12,25 @@ const HOUR: i64 = 3_600_000_000;
 const MINUTE: i64 = 60_000_000;
 const SECOND: i64 = 1_000_000;
 
-/// Bytes of a parameter at most, besides its text.
+/// The maximum wire size of a parameter in bytes, excluding its string data.
 const PARAMETER: usize = 16;
 
-/// Parameters of a statement.
+/// The parameters of a statement.
 #[derive(Default)]
 pub(super) struct Params(Vec<Wire>);
 
 impl Params {
-    /// None.
+    /// Returns an empty parameter list.
     pub(super) fn none() -> Self {
         Params::default()
     }
 
-    /// Values with their types.
+    /// Encodes typed values as parameters.
     pub(super) fn of<'a>(values: impl IntoIterator<Item = (&'a SqlType, &'a Value)>) -> Result<Self> {
         values.into_iter().map(|(ty, value)| encode(ty, value)).collect::<Result<_>>().map(Params)
     }
 
-    /// Bytes that they take on the wire at most.
+    /// Returns an upper bound on their wire size in bytes.
     pub(super) fn size(&self) -> usize {
         let each = self.0.iter().map(|value| match value {
             Wire::Bytes(bytes) => bytes.len() + PARAMETER,
@@ -39,7 +39,7 @@ impl Params {
         each.sum::<usize>() + PARAMETER
     }
 
-    /// As the driver takes them.
+    /// Converts them to the driver's parameter type.
     pub(super) fn into_driver(self) -> mysql_async::Params {
         if self.0.is_empty() { mysql_async::Params::Empty } else { mysql_async::Params::Positional(self.0) }
     }
@@ -51,7 +51,7 @@ impl FromIterator<Wire> for Params {
     }
 }
 
-/// A value on its way to the site.
+/// Encodes a value for the site.
 pub(super) fn encode(ty: &SqlType, value: &Value) -> Result<Wire> {
     Ok(match (ty, value) {
         (_, Value::Null) => Wire::NULL,
@@ -62,7 +62,7 @@ pub(super) fn encode(ty: &SqlType, value: &Value) -> Result<Wire> {
         (SqlType::Float4, Value::Float4(v)) if v.is_finite() => Wire::Float(*v),
         (SqlType::Float8, Value::Float8(v)) if v.is_finite() => Wire::Double(*v),
         (SqlType::Float4, Value::Float4(_)) | (SqlType::Float8, Value::Float8(_)) => {
-            return Err(Error::new(ErrorKind::NumericOutOfRange, "a MySQL site cannot hold NaN and infinity"));
+            return Err(Error::new(ErrorKind::NumericOutOfRange, "a MySQL site cannot store NaN or infinity"));
         }
         (SqlType::Numeric(_), Value::Numeric(..)) | (SqlType::Array(_), Value::Array(_)) => {
             Wire::Bytes(text::to_text(ty, value).into_bytes())
@@ -77,35 +77,35 @@ pub(super) fn encode(ty: &SqlType, value: &Value) -> Result<Wire> {
         (SqlType::Timestamp(_), Value::Timestamp(v)) | (SqlType::TimestampTz(_), Value::TimestampTz(v)) => {
             moment(v.div_euclid(DAY), v.rem_euclid(DAY))?
         }
-        (ty, value) => return Err(Error::internal(format!("{value:?} is no value of type {ty}"))),
+        (ty, value) => return Err(Error::internal(format!("value {value:?} is not of type {ty}"))),
     })
 }
 
-/// A time of a day of years 1 to 9999, which are all that the server knows.
+/// Encodes a date and time. The server supports only the years 1 to 9999.
 fn moment(days: i64, micros: i64) -> Result<Wire> {
     let (year, month, day) = civil_from_days(days);
     let [hours, minutes, seconds, micros] = clock(micros);
     let year = u16::try_from(year).ok().filter(|year| (1..=9999).contains(year)).ok_or_else(|| {
-        Error::new(ErrorKind::DatetimeOverflow, "a MySQL site cannot hold dates before year 1 or after year 9999")
+        Error::new(ErrorKind::DatetimeOverflow, "a MySQL site cannot store dates before year 1 or after year 9999")
     })?;
     Ok(Wire::Date(year, month as u8, day as u8, hours as u8, minutes as u8, seconds as u8, micros as u32))
 }
 
-/// Hours, minutes, seconds, microseconds.
+/// Splits a time of day into hours, minutes, seconds and microseconds.
 fn clock(micros: i64) -> [i64; 4] {
     [micros / HOUR, micros % HOUR / MINUTE, micros % MINUTE / SECOND, micros % SECOND]
 }
 
-/// A value of the site.
+/// Decodes a stored value from the site.
 pub(super) fn decode(ty: &SqlType, wire: Wire) -> Result<Value> {
     let misfit = |wire: &Wire| {
-        Error::new(ErrorKind::DatatypeMismatch, format!("a site gave {} for a value of type {ty}", shape(wire)))
-            .hint("Somebody has changed the table at the site.")
+        Error::new(ErrorKind::DatatypeMismatch, format!("site returned {} for a value of type {ty}", shape(wire)))
+            .hint("The table may have been altered directly at the site.")
     };
     Ok(match (ty, wire) {
         (_, Wire::NULL) => Value::Null,
         (SqlType::Bool, Wire::Int(v @ (0 | 1))) => Value::Bool(v == 1),
-        (SqlType::Bool, Wire::Int(v)) => return Err(out_of_range(format!("{v} is no boolean"))),
+        (SqlType::Bool, Wire::Int(v)) => return Err(out_of_range(format!("{v} is not a valid boolean"))),
         (SqlType::Int2, Wire::Int(v)) => Value::Int2(v.try_into().map_err(|_| misfit(&Wire::Int(v)))?),
         (SqlType::Int4, Wire::Int(v)) => Value::Int4(v.try_into().map_err(|_| misfit(&Wire::Int(v)))?),
         (SqlType::Int8, Wire::Int(v)) => Value::Int8(v),
@@ -131,7 +131,7 @@ pub(super) fn decode(ty: &SqlType, wire: Wire) -> Result<Value> {
         }
         (SqlType::Bytea, Wire::Bytes(bytes)) => Value::Bytea(bytes),
         (SqlType::Date, Wire::Date(year, month, day, 0, 0, 0, 0)) => {
-            Value::Date(days(year, month, day)?.try_into().map_err(|_| out_of_range("a date".into()))?)
+            Value::Date(days(year, month, day)?.try_into().map_err(|_| out_of_range("the date is too large".into()))?)
         }
         (SqlType::Timestamp(_), Wire::Date(year, month, day, hour, minute, second, micros)) => {
             Value::Timestamp(days(year, month, day)? * DAY + of_clock(hour, minute, second, micros))
@@ -142,25 +142,28 @@ pub(super) fn decode(ty: &SqlType, wire: Wire) -> Result<Value> {
         (SqlType::Time(_), Wire::Time(false, days @ 0..=1, hour, minute, second, micros)) => {
             let time = i64::from(days) * DAY + of_clock(hour, minute, second, micros);
             if time > DAY {
-                return Err(Error::new(ErrorKind::DatetimeOverflow, "a time of a site is longer than a day"));
+                return Err(Error::new(ErrorKind::DatetimeOverflow, "time value from site is longer than one day"));
             }
             Value::Time(time)
         }
         (SqlType::Time(_), Wire::Time(..)) => {
-            return Err(Error::new(ErrorKind::DatetimeOverflow, "a time of a site is negative or longer than a day"));
+            return Err(Error::new(
+                ErrorKind::DatetimeOverflow,
+                "time value from site is negative or longer than one day",
+            ));
         }
         (_, wire) => return Err(misfit(&wire)),
     })
 }
 
-/// A value that the site has computed: its numbers are of types that the server finds fit.
+/// Decodes a computed value, for which the server may have chosen a different numeric type.
 pub(super) fn decode_computed(ty: &SqlType, wire: Wire) -> Result<Value> {
-    let outside = || out_of_range(format!("it is beyond {ty}"));
+    let outside = || out_of_range(format!("it does not fit in type {ty}"));
     match (ty, wire) {
         (SqlType::Bool | SqlType::Int2 | SqlType::Int4 | SqlType::Int8, wire @ (Wire::UInt(_) | Wire::Bytes(_))) => {
             let number = match wire {
                 Wire::UInt(v) => i64::try_from(v).map_err(|_| outside())?,
-                // A decimal, as a sum is.
+                // A decimal, such as the result of `sum`.
                 Wire::Bytes(bytes) => text::parse_i64(&characters(bytes)?)?,
                 _ => return Err(outside()),
             };
@@ -185,36 +188,37 @@ fn of_clock(hour: u8, minute: u8, second: u8, micros: u32) -> i64 {
 
 fn days(year: u16, month: u8, day: u8) -> Result<i64> {
     if year == 0 || month == 0 || day == 0 {
-        return Err(Error::new(ErrorKind::DatetimeOverflow, "a date of a site cannot be held: a part of it is zero"));
+        return Err(Error::new(ErrorKind::DatetimeOverflow, "date value from site has a zero year, month or day"));
     }
     Ok(days_from_civil(i64::from(year), u32::from(month), u32::from(day)))
 }
 
 fn characters(bytes: Vec<u8>) -> Result<String> {
-    String::from_utf8(bytes).map_err(|_| Error::new(ErrorKind::InvalidEncoding, "a site sent text that is not UTF-8"))
+    String::from_utf8(bytes)
+        .map_err(|_| Error::new(ErrorKind::InvalidEncoding, "text value from site is not valid UTF-8"))
 }
 
 fn out_of_range(what: String) -> Error {
-    Error::new(ErrorKind::NumericOutOfRange, format!("a value of a site cannot be held: {what}"))
+    Error::new(ErrorKind::NumericOutOfRange, format!("value from site is out of range: {what}"))
 }
 
 fn shape(wire: &Wire) -> &'static str {
     match wire {
         Wire::NULL => "NULL",
         Wire::Bytes(_) => "text",
-        Wire::Int(_) | Wire::UInt(_) => "an integer of another size",
+        Wire::Int(_) | Wire::UInt(_) => "an integer of a different size",
         Wire::Float(_) | Wire::Double(_) => "a floating-point number",
-        Wire::Date(..) => "a date with or without a time",
+        Wire::Date(..) => "a date or timestamp",
         Wire::Time(..) => "a time",
     }
 }
 
-/// Values of a row of the site, for columns of these types.
+/// Decodes a row whose columns have the given types.
 pub(super) fn decode_row<'a>(row: mysql_async::Row, types: impl Iterator<Item = &'a SqlType>) -> Result<Row> {
     row.unwrap().into_iter().zip(types).map(|(wire, ty)| decode(ty, wire)).collect()
 }
 
-/// A number in a row of the site.
+/// Returns a column as an unsigned integer, or 0 if it is not one.
 pub(super) fn number(row: &mysql_async::Row, at: usize) -> u64 {
     match row.as_ref(at) {
         Some(Wire::Int(v)) => u64::try_from(*v).unwrap_or_default(),
@@ -224,7 +228,7 @@ pub(super) fn number(row: &mysql_async::Row, at: usize) -> u64 {
     }
 }
 
-/// A text in a row of the site.
+/// Returns a column as a string, or an empty string if it is not text.
 pub(super) fn string(row: &mysql_async::Row, at: usize) -> String {
     match row.as_ref(at) {
         Some(Wire::Bytes(bytes)) => String::from_utf8_lossy(bytes).into_owned(),

@@ -1,9 +1,11 @@
-//! Writing rows at a MySQL site: few statements for many rows.
+//! Writes rows at a MySQL site, with many rows in each statement.
 //!
-//! The server has no statement that updates many rows, each to its own values, and says how many there were. So many updates are a deletion
-//! and an insertion, where nothing hangs on the rows but what Atoll has made; in an adopted table, they are updates one by one.
+//! The server has no statement that updates many rows to individual values and reports their count. In a table that
+//! Atoll created, nothing else depends on the rows, so a large update runs as a delete and an insert. In an adopted
+//! table, rows are updated one at a time.
 //!
-//! Invariant: every statement touches exactly as many rows as it was given; if it does not, the transaction has lost its locks, and fails.
+//! Invariant: every statement affects exactly as many rows as it was given. Otherwise the transaction has lost its
+//! locks and fails.
 
 use super::branch::Inner;
 use super::clash;
@@ -16,16 +18,16 @@ use crate::site::changes::{Chunks, Sorted, expect, size};
 use atoll_model::{Result, Row, SqlType, Value};
 use atoll_ports::site::RowChange;
 
-/// What a statement may have at most.
+/// The size limits of one statement.
 const LIMITS: Chunks = Chunks { rows: 500, bytes: 4 << 20 };
 
-/// Parameters of a statement: the server takes 65,535.
+/// The maximum number of parameters in a statement. The server's limit is 65,535.
 const PARAMETERS: usize = 60_000;
 
-/// Updates from which a deletion and an insertion pay.
+/// The number of updates from which a delete and an insert are faster.
 const MANY: usize = 4;
 
-/// Applies changes.
+/// Applies row changes to a replica.
 pub(super) async fn apply(inner: &Inner, layout: &Layout, changes: Vec<RowChange>) -> Result<()> {
     if changes.is_empty() {
         return Ok(());
@@ -52,7 +54,7 @@ async fn write(inner: &Inner, link: &Link, layout: &Layout, sorted: Sorted<'_>) 
         }
     }
     let width = layout.table.columns.len().max(1);
-    // Half of what the server takes, as sizes are estimates.
+    // Use half of the server's packet limit, because the sizes are estimates.
     let limits =
         Chunks { rows: LIMITS.rows.min(PARAMETERS / width).max(1), bytes: LIMITS.bytes.min(link.max_packet / 2) };
     let by_key = Chunks { rows: layout.keys_at_once(limits.rows), ..limits };
@@ -72,7 +74,7 @@ async fn write(inner: &Inner, link: &Link, layout: &Layout, sorted: Sorted<'_>) 
     Ok(())
 }
 
-/// What the statement has seen of these rows is not what they are now, and that is its own doing.
+/// Records the statement's own writes in its read set, so that they are not mistaken for concurrent changes.
 fn remember(inner: &Inner, layout: &Layout, changes: &[RowChange]) {
     let mut seen = inner.seen.lock();
     let key = |row: &Row| key_number(layout.fragment, &layout.table.key_of(row));
@@ -88,7 +90,7 @@ fn remember(inner: &Inner, layout: &Layout, changes: &[RowChange]) {
     }
 }
 
-/// Values of the columns at these positions.
+/// Returns the types and values of the columns at the given positions.
 fn values<'a>(
     layout: &'a Layout,
     positions: &'a [usize],
@@ -100,7 +102,7 @@ fn values<'a>(
 async fn delete(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
     let sql = match rows {
         [_] => format!("DELETE FROM {} WHERE {}", layout.relation, layout.equal(&layout.key)),
-        // In this form the statement takes a hint. Going through the whole table would run into the locks of others.
+        // The multi-table form of DELETE accepts an index hint. A table scan would block on other transactions' locks.
         _ => format!("DELETE t FROM {} AS t{} WHERE {}", layout.relation, layout.by_key(), layout.one_of(rows.len())),
     };
     let params = Params::of(rows.iter().flat_map(|row| values(layout, &layout.key, row)))?;
@@ -108,7 +110,7 @@ async fn delete(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
 }
 
 async fn update(link: &Link, layout: &Layout, old: &Row, new: &Row) -> Result<()> {
-    // What nobody changes is not sent: large values stay where they are.
+    // Send only the changed columns, to avoid rewriting large values.
     let mut set: Vec<usize> = (0..layout.table.columns.len()).filter(|at| old[*at] != new[*at]).collect();
     if set.is_empty() {
         set.extend(layout.key.first());

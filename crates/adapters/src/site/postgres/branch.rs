@@ -1,13 +1,15 @@
-//! A transaction's part at a PostgreSQL site.
+//! A transaction's branch at a PostgreSQL site.
 //!
-//! `RepeatableRead` and `Serializable` are one transaction of the server at that level. `ReadCommitted` begins as a *reading* transaction at
-//! REPEATABLE READ, renewed by every statement, so that all scans of a statement see one snapshot, as Atoll's statements are several
-//! of the server's. With the first lock or write it becomes a *writing* one at READ COMMITTED, where the server takes a snapshot for each of
-//! its own statements; it stays that to its end. What a row was when the statement began to read is then known by the
-//! snapshot at that moment ([`Snapshot`]), so a row that has changed since is told apart.
+//! `RepeatableRead` and `Serializable` run as one server transaction at that level.
 //!
-//! Invariants: nothing is locked or written in a reading transaction, so it can be given up at any time, also to scans that are not done with
-//! it; a savepoint reaches the server no later than the first statement after it, so rolling back to it is always possible.
+//! `ReadCommitted` starts as a *read* transaction at REPEATABLE READ that each statement renews. One Atoll statement
+//! can be several server statements, and this gives them all the same snapshot. At the first lock or write, the branch
+//! switches permanently to a *write* transaction at READ COMMITTED, in which each server statement has its own
+//! snapshot. The snapshot of the Atoll statement's first read is then recorded ([`Snapshot`]) to detect rows that have
+//! changed since.
+//!
+//! Invariants: a read transaction never locks or writes, so it can be abandoned at any time or left to unfinished
+//! scans. A savepoint reaches the server no later than the next statement, so a rollback to it is always possible.
 
 use super::connection::Link;
 use super::error::of_table;
@@ -33,40 +35,40 @@ use parking_lot::Mutex;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-/// What is known of the view in which the running statement has read.
+/// The snapshot in which the current statement has read, as far as it is known.
 #[derive(Clone, Default, Debug)]
 pub(super) enum Seen {
-    /// It has read nothing.
+    /// The statement has read nothing.
     #[default]
     Nothing,
-    /// It has begun to, and the snapshot is being asked for.
+    /// The statement has started reading, and its snapshot is being fetched.
     Unknown,
-    /// The oldest snapshot in which it can have read.
+    /// The oldest snapshot in which the statement can have read.
     Since(Snapshot),
 }
 
-/// What is kept of a branch's reads.
+/// The PostgreSQL-specific state of a branch's reads.
 #[derive(Default)]
 struct Reads {
     seen: Seen,
-    /// Returns to savepoints so far: each closes the cursors opened since.
+    /// The number of rollbacks to a savepoint so far. Each closes the cursors that were opened after its savepoint.
     returns: u64,
 }
 
-/// A branch, with what its scans share of it.
+/// The state of a branch, shared with its scans.
 pub(super) struct Inner {
     pub(super) site: Arc<Shared>,
     pub(super) options: BranchOptions,
     state: Mutex<State<Link, Reads>>,
-    /// Held while a transaction is begun or ended, so that there is one of them.
+    /// Held while a server transaction is started or ended, so that the branch has only one.
     turn: tokio::sync::Mutex<()>,
-    /// What is locked by value.
+    /// The value locks held.
     pub(super) claims: Claims,
     pub(super) ended: Mutex<lock::Ended>,
     pub(super) own: Own,
 }
 
-/// The branch itself: when it goes, the transaction is rolled back.
+/// The owning handle of a branch. Dropping it rolls the transaction back.
 pub(super) struct PostgresBranch(Arc<Inner>);
 
 impl PostgresBranch {
@@ -91,7 +93,8 @@ impl Drop for PostgresBranch {
 }
 
 impl Inner {
-    /// A transaction to read in, and whether its snapshot has to be asked for, with or before the first read ([`Inner::saw`]).
+    /// Returns the transaction in which to read. If the flag is true, the caller must record the snapshot with or
+    /// before its first read ([`Inner::saw`]).
     pub(super) async fn reader(&self) -> Result<(Arc<Link>, bool)> {
         let link = self.reader_of_rows().await?;
         self.noting_failure(link.settle().await)?;
@@ -105,7 +108,7 @@ impl Inner {
         Ok((link, ask))
     }
 
-    /// As [`Inner::reader`], to read rows that this statement does not go on to lock: nobody will ask in which snapshot.
+    /// Like [`Inner::reader`], for rows that the statement will not lock, so that the snapshot need not be recorded.
     pub(super) async fn reader_of_rows(&self) -> Result<Arc<Link>> {
         let _turn = self.turn.lock().await;
         self.state.lock().check()?;
@@ -117,7 +120,7 @@ impl Inner {
         }
     }
 
-    /// A transaction to lock and write in.
+    /// Returns the transaction in which to lock and write.
     pub(super) async fn writer(&self) -> Result<Arc<Link>> {
         let _turn = self.turn.lock().await;
         self.state.lock().check()?;
@@ -130,7 +133,7 @@ impl Inner {
         let (link, stale) = self.state.lock().take_reading();
         let link = match link {
             Some(link) if !stale => link,
-            // Scans of an earlier statement may still need theirs.
+            // Reuse the connection only if no scan of an earlier statement still needs its snapshot.
             Some(link) if Arc::strong_count(&link) == 1 && !link.is_closed() => {
                 link.send_begin(&format!("COMMIT; {begin}"));
                 link
@@ -156,11 +159,11 @@ impl Inner {
         Ok(link)
     }
 
-    /// Tells the server of savepoints that it has to know before anything else.
+    /// Sends the pending savepoint commands, which must precede the next statement.
     async fn mark_savepoints(&self, link: &Link) -> Result<()> {
         let commands = self.state.lock().outstanding();
         if let Some(commands) = commands {
-            // What is held was written before them.
+            // A deferred insert belongs before these savepoints.
             link.settle().await?;
             link.send(&commands);
         }
@@ -169,7 +172,7 @@ impl Inner {
 
     async fn begin_writing(&self, reading: Option<Arc<Link>>) -> Result<Arc<Link>> {
         let level = match self.options.isolation {
-            // What connections begin with, unless they are told otherwise.
+            // READ COMMITTED is the default on Atoll's connections.
             Isolation::ReadCommitted => "",
             Isolation::RepeatableRead => " ISOLATION LEVEL REPEATABLE READ",
             Isolation::Serializable => " ISOLATION LEVEL SERIALIZABLE",
@@ -181,7 +184,7 @@ impl Inner {
                 self.saw(&reading).await?;
             }
             self.state.lock().link = None;
-            // Scans of this statement may still need it.
+            // Reuse the connection only if no scan of this statement still needs it.
             if Arc::strong_count(&reading) == 1 {
                 reading.send_begin(&format!("COMMIT; {begin}"));
                 return Ok(reading);
@@ -193,9 +196,9 @@ impl Inner {
     fn begin(&self, level: &str) -> String {
         let mut begin = format!("BEGIN{level}");
         let timeout = self.options.lock_timeout;
-        // Connections begin with the usual one.
+        // Connections start with the default lock timeout.
         if timeout != BranchOptions::LOCK_TIMEOUT {
-            // Zero is "for ever" here and there; anything else must not become that.
+            // Zero means no limit, both in Atoll and on the server. A nonzero timeout must not round down to zero.
             let millis = if timeout.is_zero() { 0 } else { timeout.as_millis().clamp(1, 2_147_483_647) };
             // Writing to a String cannot fail.
             let _ = write!(begin, "; SET LOCAL lock_timeout = {millis}");
@@ -206,30 +209,31 @@ impl Inner {
         begin
     }
 
-    /// Asks for the snapshot of the statement's reads.
+    /// Fetches and records the snapshot of the statement's reads.
     pub(super) async fn saw(&self, link: &Link) -> Result<()> {
         let snapshot = self.snapshot_of(link).await?;
         self.state.lock().reads.seen = Seen::Since(snapshot);
         Ok(())
     }
 
-    /// The snapshot that a connection's transaction reads, or its next statement takes.
+    /// Returns the snapshot that the connection's transaction is using, or that its next statement would take.
     pub(super) async fn snapshot_of(&self, link: &Link) -> Result<Snapshot> {
         let rows = self.noting_failure(link.query("SELECT pg_current_snapshot()::text", &[]).await)?;
         let text: String = rows.first().and_then(|row| row.try_get(0).ok()).unwrap_or_default();
-        let strange = || Error::internal(format!("site \"{}\" gave the snapshot {text:?}", self.site.name.0));
+        let strange = || Error::internal(format!("site \"{}\" returned invalid snapshot {text:?}", self.site.name.0));
         Snapshot::parse(&text).ok_or_else(strange)
     }
 
-    /// What [`Inner::close_cursor`] will want to know of a cursor that is opened now.
+    /// Returns the number of savepoint rollbacks so far. Pass it to [`Inner::close_cursor`] for a cursor that is opened
+    /// now.
     pub(super) fn returns(&self) -> u64 {
         self.state.lock().reads.returns
     }
 
-    /// Closes a cursor that is still there; closing another would end the transaction.
+    /// Closes a cursor if it certainly still exists. Closing a missing cursor would abort the transaction.
     pub(super) fn close_cursor(&self, link: &Link, name: &str, returns: u64) {
         let state = self.state.lock();
-        // Under the lock, no return to a savepoint can come between.
+        // Holding the lock prevents a rollback to a savepoint between the check and the command.
         if state.reads.returns == returns && state.check().is_ok() {
             link.send(&format!("CLOSE {name}"));
         }
@@ -239,17 +243,18 @@ impl Inner {
         self.state.lock().reads.seen.clone()
     }
 
-    /// Notes a failure: nothing but a rollback can follow. Where the server only says that there was one before, that is told.
+    /// Records a failure, after which only a rollback is allowed. `InFailedTransaction` is replaced by the branch's
+    /// first error.
     pub(super) fn noting_failure<T>(&self, outcome: Result<T>) -> Result<T> {
         outcome.map_err(|error| self.state.lock().fail(error))
     }
 
-    /// As [`Inner::told`], with the table's own names in the error.
+    /// Like [`Inner::noting_failure`], but also replaces the site's constraint names with the user's.
     pub(super) fn noting_failure_of<T>(&self, layout: &Layout, outcome: Result<T>) -> Result<T> {
         self.noting_failure(outcome.map_err(|e| of_table(e, &layout.table, |name| layout.constraint(name))))
     }
 
-    /// Whether writing is allowed; from here on the branch has written.
+    /// Checks that writing is allowed, and marks the branch as having written.
     pub(super) fn writes(&self, table: &Table) -> Result<()> {
         may_write(&self.options, table)?;
         self.state.lock().wrote = true;
@@ -257,7 +262,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Rolls back, unless the transaction has ended.
+    /// Rolls back the transaction unless it has already ended.
     fn end(&self) {
         let mut state = self.state.lock();
         let (link, has_locks) = (state.end(), state.has_locks());
@@ -268,14 +273,15 @@ impl Inner {
         }
     }
 
-    /// Nothing but a rollback follows.
+    /// Tracks the upcoming rollback if the transaction holds locks.
     fn expect_rollback(&self, link: &Link, has_locks: bool) {
         if has_locks {
             link.count_among(&self.site.rollbacks);
         }
     }
 
-    /// Takes the transaction out to be ended with a command; `None`: there is nothing to be ended.
+    /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
+    /// commit. If `always` is true, a write transaction is returned even if it has not written.
     async fn last(&self, always: bool) -> Result<Option<Arc<Link>>> {
         let _turn = self.turn.lock().await;
         let mut state = self.state.lock();
@@ -290,7 +296,7 @@ impl Inner {
         }
         let Some(link) = link else { return Ok(None) };
         if state.phase != Phase::Writing || !(always || state.wrote) {
-            // What was only read is let go; what was locked, too.
+            // Nothing was written, so a rollback suffices to release the snapshot and locks.
             self.expect_rollback(&link, state.has_locks());
             return Ok(None);
         }
@@ -298,14 +304,15 @@ impl Inner {
         Ok(Some(link))
     }
 
-    /// Ends the transaction by a command.
+    /// Ends the transaction with the given command.
     async fn end_with(&self, link: &Link, command: &str) -> Result<()> {
-        // The last savepoints need not reach the server any more, but a return to one must. It has undone what was held.
+        // Pending savepoints no longer matter, but a pending rollback to one must be sent. That rollback has already
+        // discarded any earlier deferred insert.
         let returning = self.state.lock().returning();
         if let Some(returning) = returning {
             link.send(&returning);
         }
-        // The empty query fails in a transaction that has failed, of which COMMIT would make a rollback and report success.
+        // In a failed transaction, COMMIT would roll back and report success. The empty SELECT raises an error instead.
         let check = if link.may_have_failed() { "SELECT; " } else { "" };
         let outcome = link.execute(&format!("{check}{command}")).await;
         match &outcome {
@@ -316,12 +323,12 @@ impl Inner {
     }
 }
 
-/// A row of the site, from a column on.
+/// Decodes a complete table row that starts at result column `first`.
 pub(super) fn decode_row(layout: &Layout, row: &tokio_postgres::Row, first: usize) -> Result<Row> {
     decode_columns(layout, row, first, 0..layout.table.columns.len())
 }
 
-/// A row of which the site gives these columns of the table, from a column of its answer on; the others are NULL.
+/// Decodes the `given` table columns, which start at result column `first`. The other columns are NULL.
 pub(super) fn decode_columns(
     layout: &Layout,
     row: &tokio_postgres::Row,
@@ -336,7 +343,7 @@ pub(super) fn decode_columns(
         match row.try_get::<_, Raw<'_>>(first + n) {
             Ok(Raw(Some(bytes))) => values[at] = values::decode(&columns[at].ty, bytes)?,
             Ok(Raw(None)) => {}
-            Err(error) => return Err(Error::internal(format!("a row of a site: {error}"))),
+            Err(error) => return Err(Error::internal(format!("could not decode row from site: {error}"))),
         }
     }
     Ok(values)
@@ -364,7 +371,7 @@ impl Branch for PostgresBranch {
         let (link, ask) = inner.reader().await?;
         let each_its_own =
             inner.options.isolation == Isolation::ReadCommitted && inner.state.lock().phase == Phase::Writing;
-        // The server takes it with the first statement of any kind.
+        // The server takes the snapshot at the first statement of any kind.
         if ask || !each_its_own { inner.saw(&link).await } else { Ok(()) }
     }
 
@@ -447,7 +454,7 @@ impl Branch for PostgresBranch {
         let mut state = self.0.state.lock();
         let Some(returned) = state.rollback_to(savepoint) else { return };
         if returned == Return::AtServer {
-            // What is held came later, or it would have been sent before the savepoint was.
+            // A deferred insert came after the savepoint. Otherwise it would have been sent before it.
             state.link.iter().for_each(|link| link.forget_held());
             state.reads.returns += 1;
         }
@@ -475,18 +482,18 @@ impl Branch for PostgresBranch {
     }
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
-        // Also one that has only locked or read has something to keep until the end.
+        // Prepare even if the branch has only locked or read, because its locks must be held until the end.
         let Some(link) = self.0.last(true).await? else { return Ok(()) };
         match self.0.end_with(&link, &format!("PREPARE TRANSACTION '{name}'")).await {
             Ok(()) => Ok(()),
             Err(error) if error.kind() != ErrorKind::NotInPrerequisiteState => Err(error),
             Err(error) => {
                 let site = &self.0.site.name.0;
-                Err(Error::new(error.kind(), format!("site \"{site}\" takes no prepared transactions"))
+                Err(Error::new(error.kind(), format!("prepared transactions are disabled at site \"{site}\""))
                     .detail(error.message().to_owned())
                     .hint(
-                        "Set max_prepared_transactions of that server to at least its max_connections and restart it, \
-                         or write to this site alone in a transaction.",
+                        "Set max_prepared_transactions on that server to at least its max_connections and restart it, \
+or write to only this site in a transaction.",
                     ))
             }
         }

@@ -1,13 +1,13 @@
-//! Arrow columns filled from PostgreSQL's binary values, without a [`Value`](atoll_model::Value) in between.
+//! Fills Arrow columns directly from PostgreSQL's binary format, without an intermediate [`Value`](atoll_model::Value).
 //!
-//! Invariant: a column's Arrow type is [`SqlType::arrow`] of its type.
+//! Invariant: a column's Arrow type is [`SqlType::arrow`] of its SQL type.
 
 use super::{numeric, values};
 use crate::site::columns::{Batch, ColumnBuilder};
 use atoll_model::{Error, Result, SqlType, text};
 
 impl Batch {
-    /// Adds a row of values.
+    /// Appends a row of binary values.
     pub(super) fn push<'a>(&mut self, values: impl Iterator<Item = Result<Option<&'a [u8]>>>) -> Result<()> {
         for (column, value) in self.columns.iter_mut().zip(values) {
             push(column, value?)?;
@@ -17,7 +17,7 @@ impl Batch {
     }
 }
 
-/// Adds a value in its binary form, `None` for NULL.
+/// Appends a value in binary format, or NULL for `None`.
 fn push(column: &mut ColumnBuilder, value: Option<&[u8]>) -> Result<()> {
     macro_rules! append {
         ($builder:expr, $decode:expr) => {

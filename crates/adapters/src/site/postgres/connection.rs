@@ -1,15 +1,16 @@
-//! One connection to a site's server, and a transaction on it.
+//! A connection to a site's server and the transaction that is open on it.
 //!
-//! Invariants: statements are sent in the order in which their futures are first polled (the driver queues them), so several may be under
-//! way and a `BEGIN` need not be waited for. A connection goes back to its pool only with no transaction open: a rollback is sent before,
-//! and whoever gets it next is served after that. A connection whose statement was given up before its answer came is cancelled and
-//! closed instead, lest the cancellation hit its next user.
+//! Invariants: the driver queues statements in the order in which their futures are first polled, so they can be
+//! pipelined and `BEGIN` need not be awaited. A connection returns to its pool only after any open transaction's
+//! rollback has been queued, ahead of the next user's statements. If a statement is abandoned before its response
+//! arrives, it is cancelled and the connection is closed, so that the cancellation cannot hit the next user.
 //!
-//! The server commits at once what it gets outside of a transaction. So nothing is sent after a rollback, whoever is still in the middle of
-//! a call; and no cancellation before the `BEGIN` is answered, as it might hit that and spare what follows.
+//! The server autocommits any statement that it receives outside a transaction. Nothing is therefore sent after a
+//! rollback, even by a call that is still in progress. No cancellation is sent before `BEGIN` has completed, because it
+//! could cancel the `BEGIN` and leave the following statements running.
 //!
-//! An insert that cannot be refused is not worth a way there and back of its own: it is *held* here, and goes with the next statement, or with
-//! the commit (CockroachDB pipelines and buffers writes alike). Whoever waits for that one is told if the insert has failed.
+//! An insert that the server cannot reject is *deferred* to save a round trip. It is sent with the next statement or
+//! the commit, which also reports its failure. CockroachDB pipelines and buffers writes similarly.
 
 use super::pool::{Lease, Pool};
 use super::tls::Tls;
@@ -32,16 +33,16 @@ use std::time::Duration;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, CopyInSink, Row, SimpleQueryStream, Statement};
 
-/// Prepared statements kept per connection; beyond, all are forgotten and prepared anew.
+/// The maximum number of prepared statements cached per connection. The cache is cleared when it is full.
 const MAX_STATEMENTS: usize = 256;
 
-/// How long a statement that nobody waits for any more may take to be cancelled.
+/// The timeout for cancelling an abandoned statement.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection.
+/// An open connection and its prepared statement cache.
 pub(super) struct Connection {
     pub(super) client: Client,
-    /// The server's process that serves it.
+    /// The process id of the server's backend.
     process: u64,
     tls: Tls,
     statements: Mutex<HashMap<String, Statement>>,
@@ -52,12 +53,13 @@ impl Connection {
         Connection { client, process, tls, statements: Mutex::default() }
     }
 
-    /// A statement that was prepared before. The same text may come again with parameters of other types, when a column was replaced.
+    /// Returns a cached prepared statement. The parameter types must match too, because replacing a column can change
+    /// them without changing the text.
     fn known(&self, sql: &str, types: &[Type]) -> Option<Statement> {
         self.statements.lock().get(sql).filter(|known| known.params() == types).cloned()
     }
 
-    /// A prepared statement, kept for the next time.
+    /// Prepares a statement, or returns it from the cache.
     async fn prepare(&self, sql: &str, types: &[Type]) -> Result<Statement, tokio_postgres::Error> {
         if let Some(known) = self.known(sql, types) {
             return Ok(known);
@@ -72,51 +74,51 @@ impl Connection {
     }
 }
 
-/// An insert that goes with the next statement.
+/// An insert that is sent with the next statement.
 struct Held {
     statement: Statement,
     values: Vec<Encoded>,
 }
 
-/// What was held is on its way.
+/// The deferred insert, if there was one, after it has been sent.
 struct Released<F: Future> {
-    /// Those of the link before that.
+    /// The link's count of possible failures before the insert was sent.
     doubts: usize,
     insert: Option<Pin<Box<MaybeDone<F>>>>,
 }
 
-/// The answer to a `BEGIN`.
+/// The pending response to a `BEGIN`.
 type Begun = Shared<BoxFuture<'static, Result<()>>>;
 
-/// A connection with a transaction on it.
+/// A connection and the transaction that is open on it.
 pub(super) struct Link {
-    /// Taken only when the link goes.
+    /// `None` only while the link is being dropped.
     lease: Option<Lease>,
     pool: Arc<Pool>,
-    /// A transaction is open, so far as was sent.
+    /// True if the commands sent so far leave a transaction open.
     open: AtomicBool,
-    /// `None` once it is known to have begun.
+    /// The pending `BEGIN`, or `None` once it has succeeded.
     begun: Mutex<Option<Begun>>,
-    /// Whoever may send something holds this for reading.
+    /// Any code that may send a command holds this lock for reading.
     is_rolled_back: RwLock<bool>,
-    /// Statements whose answers are waited for.
+    /// The number of statements awaiting a response.
     under_way: AtomicUsize,
-    /// Somebody stopped waiting for an answer.
+    /// True if a statement was abandoned before its response arrived.
     abandoned: AtomicBool,
-    /// Counts what may have failed the transaction: commands that were not waited for, and errors.
+    /// Counts the events that may have aborted the transaction: errors, and commands that were not awaited.
     doubts: AtomicUsize,
-    /// So many of them a later success has refuted.
+    /// The number of those events that a later successful statement has ruled out.
     refuted: AtomicUsize,
     held: Mutex<Option<Held>>,
-    /// Kept until the server has rolled back.
+    /// Held until the server has completed the rollback.
     rollback: Mutex<Option<Rollback>>,
 }
 
 impl Link {
-    /// Begins a transaction with these commands.
+    /// Acquires a connection and begins a transaction with the given commands.
     ///
     /// # Errors
-    /// Those of [`Pool::get`].
+    /// The errors of [`Pool::get`].
     pub(super) async fn begin(pool: &Arc<Pool>, begin: &str) -> Result<Self> {
         let link = Link::free(pool).await?;
         link.open.store(true, Ordering::Relaxed);
@@ -124,15 +126,15 @@ impl Link {
         Ok(link)
     }
 
-    /// For statements that are transactions of their own.
+    /// Acquires a connection for statements in autocommit mode.
     ///
     /// # Errors
-    /// Those of [`Pool::get`].
+    /// The errors of [`Pool::get`].
     pub(super) async fn free(pool: &Arc<Pool>) -> Result<Self> {
         Ok(Link::on(pool, pool.get().await?))
     }
 
-    /// As [`Link::free`], if a connection is free at once.
+    /// Like [`Link::free`], but returns `None` unless a connection is available without waiting.
     pub(super) async fn spare(pool: &Arc<Pool>) -> Option<Self> {
         Some(Link::on(pool, pool.spare().await?))
     }
@@ -154,20 +156,20 @@ impl Link {
     }
 
     fn connection(&self) -> &Connection {
-        self.lease.as_ref().expect("only dropping the link takes the lease")
+        self.lease.as_ref().expect("the lease is present until the link is dropped")
     }
 
-    /// The server's process that holds the transaction's locks.
+    /// Returns the id of the backend process that holds the transaction's locks.
     pub(super) fn process(&self) -> u64 {
         self.connection().process
     }
 
-    /// Whether the connection is gone.
+    /// Returns true if the connection is closed.
     pub(super) fn is_closed(&self) -> bool {
         self.connection().client.is_closed()
     }
 
-    /// Sends commands without waiting for their end. Should they fail, so does whatever comes next in the transaction.
+    /// Sends commands without waiting for them. If they fail, the next statement in the transaction fails too.
     pub(super) fn send(&self, commands: &str) {
         let is_rolled_back = self.is_rolled_back.read();
         if !*is_rolled_back {
@@ -175,13 +177,13 @@ impl Link {
         }
     }
 
-    /// The same for commands that begin a transaction. Whoever waits for a statement is told if they have failed.
+    /// Like [`Link::send`], for commands that begin a transaction. The next awaited statement reports their failure.
     pub(super) fn send_begin(&self, commands: &str) {
         let is_rolled_back = self.is_rolled_back.read();
         if *is_rolled_back {
             return;
         }
-        // If they cannot be sent, neither can the next statement.
+        // If they cannot be sent, the next statement fails too.
         let answer = self.connection().client.simple_query_raw(commands).now_or_never().and_then(Result::ok);
         let site = self.pool.site().clone();
         let begun = |answer: SimpleQueryStream| {
@@ -192,24 +194,24 @@ impl Link {
     }
 
     fn queue(&self, commands: &str) {
-        // The first poll puts them into the connection's queue; the answer is discarded by the driver when it comes.
+        // The first poll queues the commands on the connection. The driver discards the response.
         let _ = self.connection().client.batch_execute(commands).now_or_never();
         self.doubts.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether the transaction may have failed at the server without anybody having been told.
+    /// Returns true if the transaction may have failed on the server without the failure having been reported.
     pub(super) fn may_have_failed(&self) -> bool {
-        // In this order: whatever is not under way any more has told of its failure.
+        // The order matters: a statement records its failure before it stops counting as in flight.
         self.under_way.load(Ordering::Acquire) > 0
             || self.abandoned.load(Ordering::Relaxed)
             || self.refuted.load(Ordering::Relaxed) < self.doubts.load(Ordering::Relaxed)
     }
 
-    /// Holds an insert of such values back until the next statement. `false`: it has to be run by itself, as it is not prepared yet, or
-    /// another one is held, or the connection is gone.
+    /// Defers an insert until the next statement. Returns false if the caller must run it instead: it is not prepared
+    /// yet, another insert is deferred, or the connection is closed.
     ///
     /// # Errors
-    /// The server's types have no such value.
+    /// Fails if a value cannot be represented in the server's type.
     pub(super) fn hold<'a>(
         &self,
         sql: &str,
@@ -226,7 +228,7 @@ impl Link {
         Ok(true)
     }
 
-    /// Runs what is held, for those who go on without the ways of this link.
+    /// Runs the deferred insert, if any. Call it before using the client directly.
     pub(super) async fn settle(&self) -> Result<()> {
         match self.release() {
             Released { insert: None, .. } => Ok(()),
@@ -234,17 +236,17 @@ impl Link {
         }
     }
 
-    /// Forgets what is held: it is undone.
+    /// Discards the deferred insert, which has been rolled back.
     pub(super) fn forget_held(&self) {
         *self.held.lock() = None;
     }
 
-    /// Runs commands to their end.
+    /// Runs commands and waits for them to complete.
     pub(super) async fn execute(&self, commands: &str) -> Result<()> {
         self.run(pin!(self.connection().client.batch_execute(commands))).await
     }
 
-    /// Runs a statement that will come again, and gives its rows.
+    /// Runs a query as a cached prepared statement and returns its rows.
     pub(super) async fn query(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<Vec<Row>> {
         let types: Vec<Type> = parameters.iter().map(|(_, ty)| ty.clone()).collect();
         let values: Vec<&(dyn ToSql + Sync)> = parameters.iter().map(|(value, _)| *value).collect();
@@ -256,7 +258,7 @@ impl Link {
         self.run(running).await
     }
 
-    /// As [`Link::query`], for a statement that returns nothing: the number of rows touched.
+    /// Like [`Link::query`], but returns the number of affected rows.
     pub(super) async fn change(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<u64> {
         let types: Vec<Type> = parameters.iter().map(|(_, ty)| ty.clone()).collect();
         let values: Vec<&(dyn ToSql + Sync)> = parameters.iter().map(|(value, _)| *value).collect();
@@ -268,16 +270,17 @@ impl Link {
         self.run(running).await
     }
 
-    /// Waits for an answer, which stays where it is: it is large, and would be copied into every future around it.
+    /// Sends the deferred insert and waits for a statement. The future is passed by reference because it is large and
+    /// would be copied into every enclosing future.
     async fn run<T>(&self, answer: Pin<&mut impl Future<Output = Result<T, tokio_postgres::Error>>>) -> Result<T> {
         let released = self.release();
         self.wait(released, answer).await
     }
 
-    /// Sends what is held, as long as there is a transaction that it is part of.
+    /// Sends the deferred insert, if any. A rollback discards it, so it is never sent outside its transaction.
     fn release(&self) -> Released<impl Future<Output = Result<(), tokio_postgres::Error>>> {
         let doubts = self.doubts.load(Ordering::Relaxed);
-        // Locked until it is on its way, so that no other statement overtakes it.
+        // Hold the lock until the insert is queued, so that no other statement overtakes it.
         let mut held = self.held.lock();
         let insert = held.take().map(|Held { statement, values }| {
             let client = &self.connection().client;
@@ -291,8 +294,8 @@ impl Link {
         Released { doubts, insert }
     }
 
-    /// Waits for a statement and the insert before it. In a transaction that has failed every statement fails, so a success tells of all that
-    /// was sent earlier.
+    /// Waits for a statement and the insert before it. Every statement fails in an aborted transaction, so a success
+    /// confirms all earlier commands.
     async fn wait<T>(
         &self,
         Released { doubts, mut insert }: Released<impl Future<Output = Result<(), tokio_postgres::Error>>>,
@@ -313,7 +316,7 @@ impl Link {
         Ok(answer)
     }
 
-    /// Begins a COPY to the site; [`Link::watched`] has to be told.
+    /// Starts a COPY to the site. The caller must wrap it in [`Link::watched`].
     pub(super) async fn copy_in(&self, sql: &str) -> Result<CopyInSink<Bytes>> {
         let connection = self.connection();
         let begun = async {
@@ -323,20 +326,22 @@ impl Link {
         begun.await.map_err(|e| self.failed(&e))
     }
 
-    /// The client, for what goes beyond whole results; [`Link::watched`] has to be told.
+    /// Returns the driver's client, for streaming results. The caller must wrap its calls in [`Link::watched`].
     pub(super) fn client(&self) -> &Client {
         &self.connection().client
     }
 
-    /// Waits for an answer, and remembers should that be given up.
+    /// Waits for a response, and marks the link as abandoned if the wait is cancelled.
     ///
     /// # Errors
-    /// `SiteUnavailable`: it was given up, because the site does not answer. `NoActiveTransaction`: it is rolled back. Those of `BEGIN`.
+    /// `SiteUnavailable` if the site stops responding, `NoActiveTransaction` if the transaction was rolled back, or the
+    /// error of `BEGIN`.
     pub(super) async fn watched<T>(&self, answer: impl Future<Output = T>) -> Result<T> {
         let mut watch = Watch { link: self, answered: false };
         self.under_way.fetch_add(1, Ordering::Relaxed);
         let (mut answer, mut begun) = (pin!(answer), self.begun.lock().clone());
-        // A future of the driver's may send at any poll: a statement, for one, when it has been prepared.
+        // Check on every poll, because a driver future may send at any poll, for example once its statement is
+        // prepared.
         let within_transaction = poll_fn(|context| {
             let is_rolled_back = self.is_rolled_back.read();
             if *is_rolled_back {
@@ -353,7 +358,7 @@ impl Link {
         Ok(answer)
     }
 
-    /// An error of this connection.
+    /// Converts a driver error, and records that the transaction may have failed.
     pub(super) fn failed(&self, error: &tokio_postgres::Error) -> Error {
         self.doubts.fetch_add(1, Ordering::Relaxed);
         let site = self.pool.site();
@@ -362,28 +367,29 @@ impl Link {
             self.connection().statements.lock().clear();
             return Error::new(
                 ErrorKind::SerializationFailure,
-                format!("a table's definition has changed at site \"{}\"", site.0),
+                format!("a table definition has changed at site \"{}\"", site.0),
             )
-            .hint("Run the transaction again.");
+            .hint("Retry the transaction.");
         }
         told
     }
 
-    /// Nothing is left to roll back: the transaction has ended, or does so with what was just sent.
+    /// Records that no rollback is needed, because the transaction has ended or the commands already sent will end it.
     pub(super) fn ended(&self) {
         self.open.store(false, Ordering::Relaxed);
     }
 
-    /// The transaction has locks, and is about to be rolled back: by [`Link::rollback`], or with the link.
+    /// Tracks the upcoming rollback of a transaction that holds locks. It is sent by [`Link::rollback`] or when the
+    /// link is dropped.
     pub(super) fn count_among(&self, rollbacks: &Rollbacks) {
         if self.open.load(Ordering::Relaxed) {
             *self.rollback.lock() = Some(rollbacks.begin());
         }
     }
 
-    /// Rolls back, without waiting. Scans that still hold the link will fail.
+    /// Starts a rollback without waiting for it. Scans that still hold the link will fail.
     pub(super) fn rollback(&self) {
-        // Locked, so that what is held does not come after the end.
+        // Hold the lock, so that the deferred insert cannot be sent after the rollback.
         let mut held = self.held.lock();
         *held = None;
         if !self.open.swap(false, Ordering::Relaxed) {
@@ -406,7 +412,7 @@ impl Link {
         }
     }
 
-    /// Asks the server to end what is running.
+    /// Cancels the running statement in the background.
     fn cancel_soon(&self) {
         let connection = self.connection();
         let (token, tls, begun) = (connection.client.cancel_token(), connection.tls.clone(), self.begun.lock().clone());
@@ -414,20 +420,25 @@ impl Link {
             OptionFuture::from(begun).await;
             token.cancel_query(tls).await
         };
-        // Without a runtime the process is about to end, and the connection with it.
+        // Without a runtime the process is exiting, which closes the connection.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { tokio::time::timeout(CANCEL_TIMEOUT, cancel).await });
         }
     }
 }
 
-/// Only a cancellation from outside fails a `BEGIN` so early that no transaction is open for what was sent behind it.
+/// Converts the error of a failed `BEGIN`. Only an external cancellation can fail it early enough that pipelined
+/// statements run outside a transaction.
 fn not_begun(site: &SiteName, error: &tokio_postgres::Error) -> Error {
     match site.error(error) {
         error if error.kind() == ErrorKind::QueryCanceled => {
-            let message =
-                format!("BEGIN was cancelled at site \"{}\", so the next statement may be committed by itself", site.0);
-            Error::new(ErrorKind::StatementCompletionUnknown, message).hint("VERIFY compares copies.").indeterminate()
+            let message = format!(
+                "BEGIN was canceled at site \"{}\", so the next statement may have committed on its own",
+                site.0
+            );
+            Error::new(ErrorKind::StatementCompletionUnknown, message)
+                .hint("Run VERIFY to compare the replicas.")
+                .indeterminate()
         }
         error => error,
     }
@@ -443,7 +454,7 @@ impl Drop for Link {
             self.queue_rollback();
         }
         if abandoned && let Some(lease) = self.lease.take() {
-            // Closing it: the driver first waits for what was sent.
+            // Close the connection. The driver first waits for the commands already sent.
             drop(Lease::take(lease));
         }
     }

@@ -1,10 +1,11 @@
-//! DDL at a PostgreSQL site: making the tables that hold copies, and changing them along with the definition.
+//! DDL at a PostgreSQL site: creates the tables that hold replicas and alters them when the definition changes.
 //!
-//! Keys, unique indexes, other indexes and NOT NULL are carried to the site; defaults, CHECKs and foreign keys are not: Atoll evaluates
-//! those once, for all copies, before a row gets there. The server's DDL is transactional, so all of it is undone with the branch.
+//! Keys, indexes and NOT NULL are created at the site. Defaults, CHECK constraints and foreign keys are not: Atoll
+//! evaluates them once for all replicas before it sends a row. The server's DDL is transactional, so it is rolled back
+//! with the branch.
 //!
-//! Invariant: after [`define`] the site's table holds exactly the columns of the definition, or the call has failed. An adopted table is looked
-//! at and never changed.
+//! Invariant: if [`define`] succeeds, the site's table has exactly the columns of the definition. An adopted table is
+//! inspected but never altered.
 
 use super::adopt;
 use super::branch::Inner;
@@ -16,7 +17,7 @@ use atoll_model::{Column, ErrorKind, Index, IndexId, Result, Table, text};
 use std::sync::Arc;
 use tokio_postgres::types::Type;
 
-/// Makes the copy's table, or lets it follow the definition.
+/// Creates the replica's table, or alters it to match the definition.
 pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&Table>) -> Result<()> {
     if layout.adopted {
         definitions::keep_adopted(&layout.relation, before, &layout.table)?;
@@ -43,7 +44,7 @@ pub(super) async fn define(inner: &Arc<Inner>, layout: &Layout, before: Option<&
     check_empty(inner, &link, layout).await
 }
 
-/// Makes sure that the table of a new copy has no rows.
+/// Checks that the table of a new replica is empty.
 async fn check_empty(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> {
     let sql = format!("SELECT EXISTS (SELECT FROM {})", layout.relation);
     let rows = inner.noting_failure(link.query(&sql, &[]).await)?;
@@ -53,7 +54,7 @@ async fn check_empty(inner: &Inner, link: &Link, layout: &Layout) -> Result<()> 
     inner.noting_failure(Err(definitions::holds_rows(&layout.relation, &inner.site.name)))
 }
 
-/// Fills a new index from the rows that are there.
+/// Builds a new index from the existing rows.
 pub(super) async fn build_index(inner: &Arc<Inner>, layout: &Layout, index: IndexId) -> Result<()> {
     let definition = definitions::new_index(&layout.table, index, layout.adopted.then_some(&layout.relation))?;
     let link = inner.writer().await?;
@@ -62,7 +63,8 @@ pub(super) async fn build_index(inner: &Arc<Inner>, layout: &Layout, index: Inde
     inner.noting_failure_of(layout, outcome)
 }
 
-/// Makes the schema in a transaction of its own: two that make it at once would otherwise wait for each other to the end.
+/// Creates the schema in a separate transaction. Otherwise one of two transactions that both create it would block
+/// until the other ends.
 async fn ensure_schema(inner: &Inner, link: &Link, schema: &str) -> Result<()> {
     let known = inner
         .noting_failure(link.query("SELECT to_regnamespace($1) IS NOT NULL", &[(&quote(schema), Type::TEXT)]).await)?;
@@ -75,7 +77,7 @@ async fn ensure_schema(inner: &Inner, link: &Link, schema: &str) -> Result<()> {
             link.ended();
             Ok(())
         }
-        // Somebody else was faster.
+        // Another transaction created it first.
         Err(error) if matches!(error.kind(), ErrorKind::DuplicateSchema | ErrorKind::UniqueViolation) => Ok(()),
         Err(error) => inner.noting_failure(Err(error)),
     }
@@ -110,7 +112,7 @@ fn create_index(layout: &Layout, index: &Index) -> Result<String> {
     Ok(format!("CREATE {unique}INDEX IF NOT EXISTS {name} ON {} ({})", layout.relation, columns.join(", ")))
 }
 
-/// What has to be done for one definition to become the other.
+/// Returns the commands that change the table from the definition `before` to the current one.
 fn alter(layout: &Layout, before: &Table) -> Result<Vec<String>> {
     let table = &layout.table;
     definitions::keep_types(before, table)?;

@@ -1,9 +1,10 @@
-//! Digests computed by the server, and what is sent for them.
+//! Computes replica digests on the server.
 //!
-//! The canonical text of a value is its text in PostgreSQL's own form ([`atoll_ports::digest`]), so a cast gives it, once the settings on
-//! which that depends are what [`atoll_model::text`] assumes.
+//! A value's canonical text is PostgreSQL's text output ([`atoll_ports::digest`]). A cast therefore produces it,
+//! provided that the output settings are those that [`atoll_model::text`] assumes.
 //!
-//! Invariant: a column whose text could be another one than Atoll's is not looked at here: the whole copy is read instead.
+//! Invariant: the server computes a digest only if its text form of every column equals Atoll's. Otherwise the caller
+//! reads the whole replica instead.
 
 use super::branch::Inner;
 use super::layout::Layout;
@@ -14,11 +15,12 @@ use atoll_ports::digest::{Digest, HASH_DIGITS};
 use atoll_ports::site::KeyRange;
 use std::sync::Arc;
 
-/// The settings on which the text of a value depends, as far as the transaction goes. Everything else is sent and read in binary form.
+/// Sets the text output formats for the rest of the transaction. Other statements use the binary format and are not
+/// affected.
 const SETTINGS: &str = "SET LOCAL datestyle = 'ISO, MDY'; SET LOCAL timezone = 'UTC'; SET LOCAL bytea_output = 'hex'; \
      SET LOCAL extra_float_digits = 1";
 
-/// The digest of a range of the key; `None`: the server has no exact text of some column.
+/// Returns the digest of a key range, or `None` if the server cannot produce the canonical text of some column.
 pub(super) async fn of_range(inner: &Arc<Inner>, layout: &Layout, range: &KeyRange) -> Result<Option<Digest>> {
     let Some(canonical) = canonical(layout) else { return Ok(None) };
     let (link, ask) = inner.reader().await?;
@@ -40,11 +42,11 @@ pub(super) async fn of_range(inner: &Arc<Inner>, layout: &Layout, range: &KeyRan
         let sum: String = row.try_get(1).ok()?;
         Some(Digest { rows: rows.try_into().ok()?, sum: sum.parse().ok()? })
     };
-    let unread = || Error::internal(format!("site \"{}\" gave no digest", inner.site.name.0));
+    let unread = || Error::internal(format!("site \"{}\" did not return a valid digest", inner.site.name.0));
     read().map(Some).ok_or_else(unread)
 }
 
-/// The canonical text of a row, as an expression.
+/// Returns an SQL expression for the canonical text of a row.
 fn canonical(layout: &Layout) -> Option<String> {
     let piece = |at: usize| {
         let (column, text) = (layout.column(at), text_of(layout.ty(at), layout.column(at))?);
@@ -54,21 +56,21 @@ fn canonical(layout: &Layout) -> Option<String> {
     Some(pieces?.join(" || "))
 }
 
-/// The text of a value that is not NULL, as Atoll writes it.
+/// Returns an SQL expression that formats a non-NULL value as Atoll does.
 fn text_of(ty: &SqlType, column: &str) -> Option<String> {
     match ty {
         SqlType::Bool => Some(format!("(CASE WHEN {column} THEN 't' ELSE 'f' END)")),
-        // As many digits as there were in what was inserted would be shown.
+        // Without `trim_scale`, the text would keep the trailing zeros of the inserted value.
         SqlType::Numeric(None) => Some(format!("trim_scale({column})::text")),
-        // Zero shall have no sign.
+        // Adding zero turns negative zero into zero.
         SqlType::Float4 | SqlType::Float8 => Some(format!("({column} + 0::{ty})::text")),
         SqlType::Array(item) => match **item {
             SqlType::Numeric(None) | SqlType::Float4 | SqlType::Float8 | SqlType::Inet | SqlType::Interval => None,
             _ => Some(format!("{column}::text")),
         },
-        // A host's text has its length behind it there; an interval is one of several that are equal.
+        // The server appends the netmask length to a host address, and equal intervals can have different text.
         SqlType::Inet | SqlType::Interval => None,
-        // The cast takes the padding of a `char(n)` away.
+        // The cast removes the padding of `char(n)`.
         _ => Some(format!("{column}::text")),
     }
 }

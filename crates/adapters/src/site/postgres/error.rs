@@ -1,14 +1,15 @@
-//! What a PostgreSQL server says, as Atoll's errors.
+//! Converts PostgreSQL errors to Atoll's errors.
 //!
-//! Invariant: an error of the server keeps its SQLSTATE where Atoll has a kind for it, and its message; a connection that breaks is
-//! `SiteUnavailable`, and what that means for a commit under way is for the caller to say, who knows what it had sent.
+//! Invariant: a server error keeps its message, and its SQLSTATE if Atoll has a kind for it. A broken connection
+//! becomes `SiteUnavailable`. The caller decides what that means for a commit in progress, because that depends on what
+//! was sent.
 
 use crate::site::name::SiteName;
 use atoll_model::{Error, ErrorKind, Table};
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
 impl SiteName {
-    /// Any error of the driver.
+    /// Converts a driver error.
     pub(super) fn error(&self, error: &tokio_postgres::Error) -> Error {
         match error.as_db_error() {
             Some(server) => self.server(server),
@@ -18,13 +19,13 @@ impl SiteName {
         }
     }
 
-    /// An error of a connection that was being made.
+    /// Converts an error that occurred while connecting.
     pub(super) fn refused(&self, error: &tokio_postgres::Error) -> Error {
         match error.as_db_error() {
             Some(server) if *server.code() == SqlState::TOO_MANY_CONNECTIONS => self.server(server),
             Some(server) => self
                 .unavailable(server.message())
-                .detail(format!("The site answered with SQLSTATE {}.", server.code().code())),
+                .detail(format!("The site returned SQLSTATE {}.", server.code().code())),
             None => self.unavailable(innermost(error)),
         }
     }
@@ -37,7 +38,7 @@ impl SiteName {
         let kind = ErrorKind::ALL.iter().copied().find(|kind| kind.sqlstate() == state);
         let mut error = match kind.or_else(|| similar(state)) {
             Some(kind) => Error::new(kind, server.message().to_owned()),
-            None => Error::internal(format!("site \"{}\" refused with SQLSTATE {state}: {}", self.0, server.message())),
+            None => Error::internal(format!("site \"{}\" returned SQLSTATE {state}: {}", self.0, server.message())),
         };
         error = match server.detail() {
             Some(detail) => error.detail(detail),
@@ -53,7 +54,7 @@ impl SiteName {
     }
 }
 
-/// Kinds for states that Atoll has no kind of its own for.
+/// Maps a SQLSTATE that has no error kind of its own to a kind of the same class.
 fn similar(state: &str) -> Option<ErrorKind> {
     Some(match &state[..2] {
         "08" => ErrorKind::SiteUnavailable,
@@ -68,18 +69,18 @@ fn similar(state: &str) -> Option<ErrorKind> {
     })
 }
 
-/// The server ends the connection with this, or does not take it.
+/// Returns true if the server closes or rejects the connection with this error.
 fn is_goodbye(server: &DbError) -> bool {
     matches!(server.parsed_severity(), Some(Severity::Fatal | Severity::Panic))
         || [SqlState::ADMIN_SHUTDOWN, SqlState::CRASH_SHUTDOWN, SqlState::CANNOT_CONNECT_NOW].contains(server.code())
 }
 
-/// An error of Atoll's own that has gone through the driver: a value that could not be encoded.
+/// Extracts an Atoll error that the driver has wrapped, such as a failure to encode a value.
 fn own(error: &tokio_postgres::Error) -> Option<Error> {
     std::error::Error::source(error)?.downcast_ref::<Error>().cloned()
 }
 
-/// Whether the connection is gone.
+/// Returns true if the connection is lost.
 fn is_lost(error: &tokio_postgres::Error) -> bool {
     match error.as_db_error() {
         Some(server) => is_goodbye(server),
@@ -99,7 +100,7 @@ fn innermost(error: &dyn std::error::Error) -> String {
     error.to_string()
 }
 
-/// Tells a violation of the site's own constraint as one of the table's.
+/// Rewrites a unique violation to use the user's names for the constraint and the table.
 pub(super) fn of_table(error: Error, table: &Table, names: impl Fn(&str) -> Option<String>) -> Error {
     if error.kind() != ErrorKind::UniqueViolation {
         return error;

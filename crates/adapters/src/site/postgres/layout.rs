@@ -1,8 +1,8 @@
-//! A copy of a fragment as a table of the site: its name there, and the text of the statements on it.
+//! Maps a replica to a table at the site, and builds SQL fragments for that table.
 //!
-//! A copy that Atoll has made is the table `f<fragment id>` in the site's schema: ids are never reused, so TRUNCATE, which gives a fragment
-//! a new id, and the purge of the old one do not get into each other's way, and no rename has to reach the site. Whose table it is,
-//! its COMMENT says. An adopted copy keeps its name, and nothing ever drops it.
+//! A table that Atoll creates is named `f<fragment id>`, in the site's schema. Ids are never reused, so TRUNCATE, which
+//! assigns a new fragment id, does not conflict with purging the old table. Renaming a table does not rename it at the
+//! site; its COMMENT records the user's name. An adopted table keeps its name and is never dropped.
 
 use super::own::ReadBack;
 use super::reads::Reads;
@@ -14,42 +14,43 @@ use atoll_model::{Error, FragmentId, IndexId, Result, SqlType, Table};
 use atoll_ports::site::Replica;
 use std::sync::{Arc, OnceLock};
 
-/// A copy at the site.
+/// The table that stores a replica at the site.
 pub(super) struct Layout {
     pub(super) table: Arc<Table>,
     pub(super) fragment: FragmentId,
-    /// The schema that it is in.
+    /// The schema that contains the table.
     pub(super) schema: String,
-    /// It was there before.
+    /// True if the table was adopted, not created by Atoll.
     pub(super) adopted: bool,
-    /// Schema and name, as statements have them.
+    /// The quoted, qualified table name.
     pub(super) relation: String,
-    /// The columns' names, as statements have them.
+    /// The quoted column names.
     names: Vec<String>,
-    /// All of them in a list.
+    /// The quoted names of all columns, separated by commas.
     pub(super) columns: String,
-    /// The statement that inserts one row, whose values are its parameters.
+    /// The statement that inserts one row from its parameters.
     pub(super) insert: String,
-    /// The server can refuse no new row that fits the table's types, and nobody else has to have it at the same time: there is nothing to wait for.
+    /// True if the server cannot reject a row of the right types and there is no other replica. An insert then need not
+    /// be awaited.
     pub(super) takes_any_row: bool,
-    /// Positions of the key's columns.
+    /// The positions of the key columns.
     pub(super) key: Vec<usize>,
-    /// The condition of the row whose key are the first parameters.
+    /// The condition that the key equals the first parameters.
     pub(super) by_key: String,
-    /// Its readers.
+    /// The batchers for lookups by key in this table.
     pub(super) reads: Reads,
-    /// Whether who changes its rows reads them next.
+    /// Tracks whether transactions read a row back after changing it.
     pub(super) read_back: ReadBack,
-    /// Collations that an adopted table's columns have at the site, once somebody has asked for them.
+    /// The collations of an adopted table's columns, fetched on first use.
     pub(super) collations: OnceLock<Vec<u32>>,
 }
 
-/// An identifier in a statement.
+/// Quotes an identifier.
 pub(super) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// A string constant in a statement.
+/// Quotes a string literal.
 pub(super) fn literal(text: &str) -> String {
     let text = text.replace('\'', "''");
     if text.contains('\\') { format!("E'{}'", text.replace('\\', "\\\\")) } else { format!("'{text}'") }
@@ -60,13 +61,13 @@ fn equal(names: &[String], positions: &[usize], first: usize) -> String {
     equal.collect::<Vec<_>>().join(" AND ")
 }
 
-/// The name of the table that holds a fragment.
+/// Returns the name of the table that holds a fragment.
 pub(super) fn table_name(fragment: FragmentId) -> String {
     format!("f{fragment}")
 }
 
 impl Layout {
-    /// The layout of a copy; `schema` is where Atoll makes its tables.
+    /// Creates the layout of a replica. `schema` is the schema in which Atoll creates its tables.
     pub(super) fn new(at: &Replica, schema: &str) -> Result<Self> {
         let table = at.table.clone();
         let fragment = table.fragments.iter().find(|f| f.id == at.fragment);
@@ -79,7 +80,7 @@ impl Layout {
         };
         let key = table.key_positions();
         if key.len() != table.key.len() || key.is_empty() {
-            return Err(Error::internal(format!("table \"{}\" has lost its key", table.name)));
+            return Err(Error::internal(format!("key columns of table \"{}\" are missing", table.name)));
         }
         let relation = format!("{}.{}", quote(schema), quote(name));
         let names: Vec<String> = table.columns.iter().map(|c| quote(&c.name)).collect();
@@ -103,38 +104,38 @@ impl Layout {
         })
     }
 
-    /// The type of the column at a position.
+    /// Returns the type of the column at a position.
     pub(super) fn ty(&self, at: usize) -> &SqlType {
         &self.table.columns[at].ty
     }
 
-    /// The name of the column at a position, as statements have it.
+    /// Returns the quoted name of the column at a position.
     pub(super) fn column(&self, at: usize) -> &str {
         &self.names[at]
     }
 
-    /// `"a" = $1 AND "b" = $2`, of the columns at these positions and from a parameter on.
+    /// Returns a condition such as `"a" = $1 AND "b" = $2` for the given columns, numbering parameters from `first`.
     pub(super) fn equal(&self, positions: &[usize], first: usize) -> String {
         equal(&self.names, positions, first)
     }
 
-    /// Columns as statements have them.
+    /// Returns a comma-separated list of quoted column names.
     pub(super) fn list(&self, positions: &[usize]) -> String {
         positions.iter().map(|at| self.column(*at)).collect::<Vec<_>>().join(", ")
     }
 
-    /// A column as it is compared by its order: text by its bytes.
+    /// Returns a column for use in ordering comparisons. Text gets the `C` collation.
     pub(super) fn ordered(&self, at: usize) -> String {
         let collation = if types::is_text(self.ty(at)) { " COLLATE \"C\"" } else { "" };
         format!("{}{collation}", self.column(at))
     }
 
-    /// Positions of the columns of an order: the key's, or an index's.
+    /// Returns the column positions of an index, or of the key if `index` is `None`.
     pub(super) fn order(&self, index: Option<IndexId>) -> Result<Vec<usize>> {
         orders::positions(&self.table, index)
     }
 
-    /// The name at the site of an index, or of the primary key.
+    /// Returns the site's name for an index, or for the primary key if `index` is `None`.
     pub(super) fn index_name(&self, index: Option<IndexId>) -> String {
         match index {
             Some(id) => format!("{}_i{id}", table_name(self.fragment)),
@@ -142,7 +143,7 @@ impl Layout {
         }
     }
 
-    /// The table's own name of a constraint of the site.
+    /// Maps a constraint name at the site to the user's name for it.
     pub(super) fn constraint(&self, site_name: &str) -> Option<String> {
         if site_name == self.index_name(None) {
             return self.table.primary_key.clone();
@@ -151,7 +152,7 @@ impl Layout {
         index.map(|i| i.name.clone())
     }
 
-    /// The Arrow schema of some columns.
+    /// Returns the Arrow schema of the given columns.
     pub(super) fn arrow(&self, positions: &[usize]) -> SchemaRef {
         columns::schema(positions.iter().map(|at| {
             let column = &self.table.columns[*at];

@@ -1,15 +1,18 @@
-//! Locks at a PostgreSQL site: of rows, and of values that no row has yet.
+//! Row locks and value locks at a PostgreSQL site.
 //!
-//! A row's lock is the server's (`FOR UPDATE`, `FOR SHARE`). A value's is an advisory lock on its hash, which everybody takes who looks for
-//! the value in order to bring it ([`find_unique`]), and who brings it ([`claim`]). Two values with the same hash merely wait for each other.
+//! Row locks are the server's own (`FOR UPDATE`, `FOR SHARE`). A value lock protects an index value that may not exist
+//! yet. It is an advisory lock on the value's hash, so hash collisions only cause extra waiting. A transaction takes it
+//! when it looks a value up before writing it ([`find_unique`]) and when it writes the value ([`claim`]).
 //!
-//! Uniqueness within a copy is the business of the server's index, and value locks only spare those who have looked before a surprise;
-//! uniqueness over fragments rests on them. A transaction that brings very many values would take very many locks: beyond
-//! a bound ([`locks`]) it takes none for an order that is unique within the copy or for values that it only looks for, and the lock of the
-//! whole order for another one, of which everybody who locks a value of such an order holds a share. So, of an order that a copy confines, a row may turn up after
-//! `find_unique` has found none, if a bulk load brings it: inserting it then fails with 23505.
+//! Within a replica, the server's index enforces uniqueness, and value locks only keep the result of an earlier lookup
+//! valid. Across fragments, uniqueness depends on value locks.
 //!
-//! Invariant: two transactions that bring the same value of an order that spans fragments never run side by side.
+//! The number of value locks is limited ([`locks`]). Beyond the limit, a transaction takes none for shared lookups or
+//! for an index that the replica enforces by itself. For any other index it takes the index lock exclusively, which all
+//! holders of value locks share. A bulk load can therefore add a row to a locally enforced index after `find_unique`
+//! has found none. The later insert then fails with 23505.
+//!
+//! Invariant: two transactions that write the same value to an index that spans fragments never run concurrently.
 
 use super::branch::{Inner, Seen, decode_row};
 use super::connection::Link;
@@ -25,10 +28,10 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use tokio_postgres::types::Type;
 
-/// Keys in one statement.
+/// The maximum number of keys in one statement.
 const KEYS: usize = 1000;
 
-/// Locks rows and reads what they are now.
+/// Locks rows and returns their latest versions.
 pub(super) async fn lock(
     inner: &Arc<Inner>,
     layout: &Layout,
@@ -49,7 +52,7 @@ pub(super) async fn lock(
     Ok(found)
 }
 
-/// A row as it was found: whether it could be locked, what it is, and which transaction made it so.
+/// The result of trying to lock one row. `version` is the row's `xmin`.
 struct Found {
     locked: bool,
     row: Option<Row>,
@@ -101,7 +104,7 @@ async fn lock_chunk(
         }
     }
     if wait == LockWait::SkipLocked && rows.len() < keys.len() {
-        // Not there, or locked by another?
+        // Distinguish missing rows from rows that another transaction has locked.
         let (listed, params) = listed(layout, keys);
         let params: Vec<_> = params.iter().map(|p| (p as _, params_type(p.0))).collect();
         for row in link.query(&format!("SELECT u.n {listed}"), &params).await? {
@@ -114,7 +117,7 @@ async fn lock_chunk(
     Ok(found)
 }
 
-/// `FROM` a list of numbered keys with the rows that have them, and the lists.
+/// Returns a `FROM` clause that joins a numbered list of keys with the table, and its array parameters.
 fn listed<'a>(layout: &'a Layout, keys: &'a [Vec<Value>]) -> (String, Vec<Params<'a>>) {
     let lists: Vec<String> = (1..=layout.key.len()).map(|n| format!("${n}")).collect();
     let names: Vec<String> = (0..layout.key.len()).map(|n| format!("k{n}")).collect();
@@ -137,32 +140,33 @@ fn listed<'a>(layout: &'a Layout, keys: &'a [Vec<Value>]) -> (String, Vec<Params
 }
 
 fn number(row: &tokio_postgres::Row, at: usize) -> Result<i64> {
-    row.try_get(at).map_err(|e| Error::internal(format!("a row of a site: {e}")))
+    row.try_get(at).map_err(|e| Error::internal(format!("could not decode row from site: {e}")))
 }
 
-/// A system column of the type `xid`.
+/// Reads a system column of type `xid`.
 fn transaction(row: &tokio_postgres::Row, at: usize) -> Result<u32> {
-    let raw = row.try_get::<_, Raw<'_>>(at).map_err(|e| Error::internal(format!("a row of a site: {e}")))?;
+    let raw =
+        row.try_get::<_, Raw<'_>>(at).map_err(|e| Error::internal(format!("could not decode row from site: {e}")))?;
     raw.0
         .and_then(|bytes| bytes.try_into().ok())
         .map(u32::from_be_bytes)
-        .ok_or_else(|| Error::internal("a site gave a row of no transaction"))
+        .ok_or_else(|| Error::internal("site returned a row without a transaction id"))
 }
 
-/// Transactions of others that had ended when this one could lock rows that they have made: of their rows, a snapshot that was taken later surely shows what they are. Without this, a
-/// statement that begins anew because of [`Shown::Perhaps`] could do so again and again.
+/// Other transactions that are known to have ended, because this one could lock rows that they wrote. Any later
+/// snapshot includes their rows. Without this, a statement could restart indefinitely because of [`Shown::Perhaps`].
 #[derive(Default)]
 pub(super) struct Ended {
     before: HashSet<u64>,
-    /// Those that the running statement has met.
+    /// Those found by the current statement. They apply only to later statements.
     now: HashSet<u64>,
 }
 
-/// Transactions in [`Ended`] at most; beyond, all are forgotten.
+/// The maximum size of [`Ended`]. Older entries are cleared when it is exceeded.
 const MAX_ENDED: usize = 10_000;
 
 impl Ended {
-    /// A statement begins, and takes its snapshot later.
+    /// Starts a new statement, whose snapshot will include all transactions recorded so far.
     pub(super) fn begin_statement(&mut self) {
         if self.before.len() + self.now.len() > MAX_ENDED {
             self.before.clear();
@@ -171,7 +175,7 @@ impl Ended {
     }
 }
 
-/// Tells which rows are not what the statement has seen.
+/// Determines for each locked row whether it has changed since the statement's snapshot.
 async fn changes(inner: &Inner, link: &Link, found: Vec<Found>) -> Result<Vec<LockedRow>> {
     let seen = if inner.options.isolation == Isolation::ReadCommitted { inner.seen() } else { Seen::Nothing };
     let newer: Vec<Option<u64>> = {
@@ -191,7 +195,7 @@ async fn changes(inner: &Inner, link: &Link, found: Vec<Found>) -> Result<Vec<Lo
     inner.ended.lock().now.extend(versions.difference(&not_committed));
     let changed = |found: &Found, newer: Option<u64>| match (&seen, &found.row) {
         (Seen::Nothing, _) => false,
-        // What the statement asks for by key it has seen before: it is gone, then.
+        // A statement locks only keys that it has read, so a missing row has been deleted.
         (Seen::Unknown, _) | (Seen::Since(_), None) => true,
         (Seen::Since(_), Some(_)) => newer.is_some_and(|version| !not_committed.contains(&version)),
     };
@@ -202,14 +206,14 @@ async fn changes(inner: &Inner, link: &Link, found: Vec<Found>) -> Result<Vec<Lo
     Ok(told.collect())
 }
 
-/// Which of these transactions have not committed a change. Of those whose rows could be locked, that is this one with its parts; and those that are yet to come, as whose the number of
-/// an old one is taken.
+/// Returns the given transactions that have not committed. Among the writers of rows that could be locked, these are
+/// this transaction and its subtransactions, and old ids that look like future ones after wraparound.
 async fn not_committed(link: &Link, transactions: &BTreeSet<u64>) -> Result<BTreeSet<u64>> {
     if transactions.is_empty() {
         return Ok(BTreeSet::new());
     }
     let texts: Vec<String> = transactions.iter().map(u64::to_string).collect();
-    // Of one that is yet to come, the server would refuse to tell.
+    // `pg_xact_status` raises an error for a future transaction id.
     let sql = "SELECT x FROM unnest($1) AS x WHERE CASE WHEN x::xid8 < pg_snapshot_xmax(pg_current_snapshot()) \
                THEN pg_xact_status(x::xid8) = 'in progress' ELSE true END";
     let rows = link.query(sql, &[(&texts, Type::TEXT_ARRAY)]).await?;
@@ -217,7 +221,7 @@ async fn not_committed(link: &Link, transactions: &BTreeSet<u64>) -> Result<BTre
     Ok(rows.iter().filter_map(number).collect())
 }
 
-/// The newest row with these values of a unique order, the values being locked.
+/// Locks the given values of a unique index and returns the latest row that has them.
 pub(super) async fn find_unique(
     inner: &Arc<Inner>,
     layout: &Layout,
@@ -252,8 +256,8 @@ pub(super) async fn find_unique(
     Ok(None)
 }
 
-/// Whether there is a row with these values that the transaction's snapshot does not show. They are locked, so another connection sees all there is, also
-/// what this transaction has deleted.
+/// Returns true if a row with these values exists but is not in the transaction's snapshot. The values are locked, so
+/// another connection sees every such row, including one that this transaction has deleted.
 async fn is_newer(inner: &Inner, link: &Link, layout: &Layout, order: &[usize], values: &[Param<'_>]) -> Result<bool> {
     let other = Link::begin(&inner.site.control, "BEGIN READ ONLY").await?;
     let sql = format!("SELECT t.xmin, t.xmax FROM {} t WHERE {}", layout.relation, layout.equal(order, 1));
@@ -262,7 +266,7 @@ async fn is_newer(inner: &Inner, link: &Link, layout: &Layout, order: &[usize], 
         Shown::Yes => Ok(false),
         Shown::No(_) => Ok(true),
         Shown::Perhaps(_) => {
-            // Who has deleted it has seen it. Each part of a transaction has a lock on its own number.
+            // If this transaction deleted the row, it was visible. Each subtransaction holds a lock on its own id.
             let sql = "SELECT 1 FROM pg_locks WHERE pid = pg_backend_pid() AND transactionid::text = $1";
             let deleted_by = transaction(&row, 1)?.to_string();
             Ok(inner.noting_failure(link.query(sql, &[(&deleted_by, Type::TEXT)]).await)?.is_empty())
@@ -270,22 +274,22 @@ async fn is_newer(inner: &Inner, link: &Link, layout: &Layout, order: &[usize], 
     }
 }
 
-/// Values of one order to be locked.
+/// The value locks to take for one index.
 struct Wanted {
     index: Option<IndexId>,
-    /// The copy's own index sees to it that they are unique.
+    /// True if the replica's own index is sufficient to enforce uniqueness.
     confined: bool,
     keys: Vec<i64>,
 }
 
-/// Locks the values that rows are about to bring.
+/// Locks the unique index values of rows that are about to be written.
 pub(super) async fn claim(inner: &Inner, link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
     for (index, order) in orders::unique(&layout.table)? {
         if orders::is_confined(&layout.table, index) && inner.claims.would_be_many(rows.len()) {
             continue;
         }
         let keys: BTreeSet<i64> = locks::brought(rows, &order).map(|v| number_of(layout, index, &v)).collect();
-        // In ascending order, so that two transactions do not take the same ones crosswise.
+        // Lock in ascending order to avoid deadlocks.
         let wanted =
             Wanted { index, confined: orders::is_confined(&layout.table, index), keys: keys.into_iter().collect() };
         take(inner, link, layout, &wanted, LockMode::Exclusive).await?;
@@ -296,7 +300,8 @@ pub(super) async fn claim(inner: &Inner, link: &Link, layout: &Layout, rows: &[&
 async fn take(inner: &Inner, link: &Link, layout: &Layout, wanted: &Wanted, mode: LockMode) -> Result<()> {
     let order = number_of(layout, wanted.index, &[]);
     let many = inner.claims.count(wanted.keys.len());
-    // Who looks for very many rows to hold on to them locks the rows; nobody rests on what it has not found.
+    // A shared lookup locks the rows that it finds and does not rely on a value being absent, so it can skip value
+    // locks beyond the limit.
     if wanted.keys.is_empty() || (many && (wanted.confined || mode == LockMode::Shared)) {
         return Ok(());
     }
@@ -314,7 +319,7 @@ async fn take(inner: &Inner, link: &Link, layout: &Layout, wanted: &Wanted, mode
     Ok(())
 }
 
-/// The number by which values are locked, as the server takes it.
+/// Returns the advisory lock key of an index value.
 fn number_of(layout: &Layout, index: Option<IndexId>, values: &[Value]) -> i64 {
     orders::lock_number(&layout.table, index, values).cast_signed()
 }

@@ -1,6 +1,7 @@
-//! Ownership marks at a PostgreSQL site: rows of `atoll_marks`, in the schema where Atoll creates its tables.
+//! Stores ownership markers at a PostgreSQL site, as rows of `atoll_marks` in the schema where Atoll creates its
+//! tables.
 //!
-//! Invariant: a mark is written by a single statement, so a client that dies leaves no lock on it.
+//! Invariant: a marker is written by a single statement, so a client that crashes leaves no lock on it.
 
 use super::connection::Link;
 use super::layout::quote;
@@ -9,8 +10,8 @@ use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::StoredMark;
 use tokio_postgres::types::Type;
 
-/// Returns whether the session is read-only, whether the schema exists, and whether the role may use the table (NULL
-/// if there is none). Asking first keeps errors out of the server's log.
+/// Returns whether the session is read-only, whether the schema exists, and whether the role may use the table (NULL if
+/// there is none). Checking first keeps errors out of the server's log.
 const INSPECT: &str = "SELECT current_setting('transaction_read_only')::bool, \
      EXISTS (SELECT FROM pg_namespace WHERE nspname::text = $1), \
      (SELECT has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') \
@@ -32,7 +33,7 @@ fn table(site: &Shared) -> String {
 }
 
 fn unreadable(error: tokio_postgres::Error) -> Error {
-    Error::internal(format!("could not read an ownership mark: {error}"))
+    Error::internal(format!("could not read ownership marker: {error}"))
 }
 
 async fn inspect(site: &Shared, link: &Link) -> Result<Inspection> {

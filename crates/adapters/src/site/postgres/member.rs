@@ -1,7 +1,7 @@
-//! Whether a PostgreSQL database, or an adopted table of it, can serve a replica group.
+//! Checks whether a PostgreSQL database, or an adopted table in it, can be used in a replica group.
 //!
-//! Invariant: each answer takes one statement, which changes nothing and needs no privilege. `synchronous_commit` is not looked at, as Atoll's
-//! sessions never have it off by default (`pool`).
+//! Invariant: each check is one read-only statement that needs no privileges. `synchronous_commit` is not checked,
+//! because Atoll's sessions never default to `off` (`pool`).
 
 use super::connection::Link;
 use super::layout::{Layout, quote};
@@ -16,8 +16,8 @@ const SERVER: &str = "SELECT pg_is_in_recovery(), current_setting('default_trans
      ARRAY(SELECT s.subname::text FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
            WHERE s.subenabled AND d.datname = current_database() ORDER BY 1)";
 
-/// What is wrong with a table, and the statement that mends it. Its rows are also those of the tables below it; what a partition has from a table
-/// above it can only be dropped there.
+/// Lists each problem of a table and the statement that fixes it. Child tables are included, because they hold its
+/// rows. An object that a partition inherits can only be dropped on the ancestor.
 const TABLE: &str = "WITH RECURSIVE below(id) AS ( \
          SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN below ON inhparent = id), \
      family(id) AS (SELECT id FROM below UNION SELECT relid::oid FROM pg_partition_ancestors(to_regclass($1))), \
@@ -35,22 +35,23 @@ const TABLE: &str = "WITH RECURSIVE below(id) AS ( \
      SELECT format(what, f.name, o.identity), format(mend, f.name, o.identity) \
      FROM found f, pg_identify_object('pg_class'::regclass, owner, 0) o ORDER BY what = '%2$s is unlogged', 1";
 
-/// Makes sure that the database takes writes, flushes them, and gets none from elsewhere.
+/// Checks that the database accepts writes, flushes commits, and does not replicate from another server.
 pub(super) async fn check_server(site: &Shared) -> Result<()> {
     let rows = Link::free(&site.control).await?.query(SERVER, &[]).await?;
-    let row = rows.first().ok_or_else(|| Error::internal("a site does not tell its settings"))?;
+    let row = rows.first().ok_or_else(|| Error::internal("site did not return its settings"))?;
     let mut flaws = vec![];
     if cell(row, 0)? {
         flaws.push(Flaw::new("it is a standby").run("SELECT pg_promote()"));
     }
     if cell(row, 1)? {
-        // The setting of a role in a database overrides all others. Whoever mends it may be in a read-only session, too.
+        // A setting for a role in a database overrides all others. The session that applies the fix may be read-only
+        // too.
         let (role, database) = (quote(cell(row, 3)?), quote(cell(row, 4)?));
         flaws.push(Flaw::new("it is read-only (default_transaction_read_only)").run(format!(
             "BEGIN READ WRITE; SET default_transaction_read_only = off; \
              ALTER ROLE {role} IN DATABASE {database} SET default_transaction_read_only = off; COMMIT"
         )));
-        // Sessions keep what they began with.
+        // Close idle connections, because a session keeps its initial settings.
         site.pool.close_idle();
         site.control.close_idle();
     }
@@ -65,7 +66,7 @@ pub(super) async fn check_server(site: &Shared) -> Result<()> {
     member::judge_server(&site.name, &flaws)
 }
 
-/// Makes sure that a table has no triggers, rules or foreign keys, and survives a crash.
+/// Checks that a table has no triggers, rules or foreign keys, and is not unlogged.
 pub(super) async fn check_table(site: &Shared, layout: &Layout) -> Result<()> {
     let rows = Link::free(&site.control).await?.query(TABLE, &[(&layout.relation, Type::TEXT)]).await?;
     let flaw = |row| Ok(Flaw::new(cell::<&str>(row, 0)?).run(cell::<&str>(row, 1)?));
@@ -73,5 +74,5 @@ pub(super) async fn check_table(site: &Shared, layout: &Layout) -> Result<()> {
 }
 
 fn cell<'a, T: FromSql<'a>>(row: &'a Row, at: usize) -> Result<T> {
-    row.try_get(at).map_err(|e| Error::internal(format!("a row of a site: {e}")))
+    row.try_get(at).map_err(|e| Error::internal(format!("could not decode row from site: {e}")))
 }

@@ -1,23 +1,23 @@
 //! PostgreSQL databases as sites: `CREATE SITE … ENGINE postgres OPTIONS (url '…')`.
 //!
-//! | module | what it knows |
+//! | module | responsibility |
 //! |---|---|
-//! | `options`, `tls` | how the server is reached; passwords stay here |
-//! | `pool`, `connection` | connections, and transactions on them |
-//! | `site`, `branch` | the port: what a site is, and what a transaction does there |
-//! | `layout`, `define`, `types` | tables: their names, DDL, types |
-//! | `adopt`, `survey` | tables that were there before, and whether a table is what its definition says |
-//! | `member` | whether the server, or a table of it, can serve a replica group |
-//! | `marks` | ownership marks |
-//! | `digest` | digests of copies |
-//! | `scan`, `reads`, `predicate`, `lock`, `write`, `snapshot` | reading, locking, writing |
-//! | `own` | the row that a transaction has changed last, which it need not ask for |
-//! | `values`, `numeric`, `columns` | values on the wire, as values and as Arrow columns |
-//! | `error` | what the server says, in Atoll's terms |
+//! | `options`, `tls` | connection options; passwords do not leave these modules |
+//! | `pool`, `connection` | connections, and the transactions on them |
+//! | `site`, `branch` | the `Site` and `Branch` traits |
+//! | `layout`, `define`, `types` | table names, DDL and types |
+//! | `adopt`, `survey` | adoption of existing tables, and detection of schema drift |
+//! | `member` | requirements for servers and tables in a replica group |
+//! | `marks` | ownership markers |
+//! | `digest` | replica digests |
+//! | `scan`, `reads`, `predicate`, `lock`, `write`, `snapshot` | reading, locking and writing |
+//! | `own` | a cache of the row that a transaction changed last |
+//! | `values`, `numeric`, `columns` | conversion between the wire format and values or Arrow columns |
+//! | `error` | translation of server errors |
 //!
-//! What a PostgreSQL site gives and an embedded one does not promise otherwise: isolation is the server's, so `Serializable` holds within
-//! one site; deadlocks that lead through several sites end by `lock_timeout`. In `ReadCommitted`, a transaction that has
-//! locked or written at the site reads with one snapshot per scan from then on, not one per statement.
+//! Differences from an embedded site: the server provides isolation, so `Serializable` holds only within one site.
+//! Deadlocks that span several sites end by `lock_timeout`. Under `ReadCommitted`, once a transaction has locked or
+//! written at the site, each scan has its own snapshot instead of each statement.
 
 mod adopt;
 mod branch;

@@ -1,13 +1,14 @@
-//! `numeric` in PostgreSQL's binary form: groups of four decimal digits around the decimal point (`numeric_send` of the server).
+//! PostgreSQL's binary format for `numeric` (`numeric_send`): groups of four decimal digits, aligned at the decimal
+//! point.
 //!
-//! Invariant: what is read is exactly what was sent; a number that the column's form in Atoll cannot hold is refused, never rounded.
+//! Invariant: decoding is exact. A number that Atoll's column type cannot represent is rejected, never rounded.
 
 use atoll_model::{Error, ErrorKind, Result};
 use bytes::{BufMut, BytesMut};
 
 const NEGATIVE: u16 = 0x4000;
 const POSITIVE: u16 = 0;
-/// Decimal digits in a group.
+/// The number of decimal digits in a group.
 const GROUP: i32 = 4;
 const BASE: i128 = 10_000;
 
@@ -15,13 +16,13 @@ const BASE: i128 = 10_000;
 pub(super) fn encode(unscaled: i128, scale: i8, out: &mut BytesMut) {
     let mut scale = i32::from(scale);
     let mut magnitude = unscaled.unsigned_abs();
-    // Zeros behind the point say nothing.
+    // Drop trailing zeros after the decimal point.
     while scale > 0 && magnitude.is_multiple_of(10) {
         magnitude /= 10;
         scale -= 1;
     }
     let digits_behind = scale;
-    // Groups are aligned to the point: the last one behind it is filled with zeros, kept apart lest the number overflow.
+    // Groups are aligned at the decimal point. The last group is padded with zeros separately, to avoid overflow.
     let padding = (GROUP - scale.rem_euclid(GROUP)) % GROUP;
     let lowest = 10u128.pow((GROUP - padding) as u32);
     let mut groups = vec![];
@@ -35,7 +36,7 @@ pub(super) fn encode(unscaled: i128, scale: i8, out: &mut BytesMut) {
     }
     let groups_behind = (scale + padding) / GROUP;
     let weight = if groups.is_empty() { 0 } else { groups.len() as i32 - groups_behind - 1 };
-    // An i128 has 39 digits, so there are few groups, and their weights are small.
+    // An `i128` has at most 39 digits, so the group count and the weight fit in 16 bits.
     out.put_u16(groups.len() as u16);
     out.put_i16(weight as i16);
     out.put_u16(if unscaled < 0 { NEGATIVE } else { POSITIVE });
@@ -45,10 +46,10 @@ pub(super) fn encode(unscaled: i128, scale: i8, out: &mut BytesMut) {
     }
 }
 
-/// Reads a number as a multiple of `10^-scale`.
+/// Decodes a number as a multiple of `10^-scale`.
 ///
 /// # Errors
-/// `NumericOutOfRange` when it is none, or too large, or no number at all.
+/// `NumericOutOfRange` if it is not such a multiple, is too large, or is NaN or infinite.
 pub(super) fn decode(bytes: &[u8], scale: i8) -> Result<i128> {
     let word = |at: usize| -> Result<u16> {
         let pair = bytes.get(at * 2..at * 2 + 2).ok_or_else(malformed)?;
@@ -56,12 +57,13 @@ pub(super) fn decode(bytes: &[u8], scale: i8) -> Result<i128> {
     };
     let (count, weight, sign) = (usize::from(word(0)?), i32::from(word(1)? as i16), word(2)?);
     if sign != POSITIVE && sign != NEGATIVE {
-        return Err(out_of_range("NaN and infinity are not stored"));
+        return Err(out_of_range("NaN and infinity are not supported"));
     }
     let mut value: i128 = 0;
     for at in 0..count {
         let group = i128::from(word(4 + at)?);
-        // The group counts multiples of 10000^(weight - at): how many digits to the left of the last kept one?
+        // The group counts multiples of 10000^(weight - at). `shift` is its distance in digits from the last digit of
+        // the result.
         let shift = (weight - at as i32) * GROUP + i32::from(scale);
         let scaled = if shift >= 0 {
             10i128.checked_pow(shift as u32).and_then(|p| group.checked_mul(p))
@@ -78,11 +80,11 @@ pub(super) fn decode(bytes: &[u8], scale: i8) -> Result<i128> {
 }
 
 fn malformed() -> Error {
-    Error::new(ErrorKind::InvalidBinary, "a malformed numeric from a site")
+    Error::new(ErrorKind::InvalidBinary, "malformed numeric value from site")
 }
 
 fn out_of_range(why: &str) -> Error {
-    Error::new(ErrorKind::NumericOutOfRange, format!("a numeric of a site cannot be held: {why}"))
+    Error::new(ErrorKind::NumericOutOfRange, format!("numeric value from site is out of range: {why}"))
 }
 
 #[cfg(test)]
@@ -108,7 +110,7 @@ mod tests {
 
     #[test]
     fn the_form_is_the_servers() {
-        // What `numeric_send` gives for 1234.5 and 0.0001.
+        // The output of `numeric_send` for 1234.5 and 0.0001.
         let mut out = BytesMut::new();
         encode(12345, 1, &mut out);
         assert_eq!(&out[..], [0, 2, 0, 0, 0, 0, 0, 1, 0x04, 0xd2, 0x13, 0x88]);
@@ -125,6 +127,6 @@ mod tests {
         assert_eq!(decode(&out, 5).ok(), Some(1_234_500));
         assert!(decode(&[0, 0, 0, 0, 0xc0, 0, 0, 0], 2).is_err(), "NaN");
         assert!(decode(&[0, 1, 0, 100, 0, 0, 0, 0, 0, 1], 2).is_err(), "too large");
-        assert!(decode(&[0, 1, 0], 2).is_err(), "cut off");
+        assert!(decode(&[0, 1, 0], 2).is_err(), "truncated input");
     }
 }

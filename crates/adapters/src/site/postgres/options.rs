@@ -1,7 +1,7 @@
-//! What `CREATE SITE … ENGINE postgres OPTIONS (…)` says, checked.
+//! Parses and validates the options of `CREATE SITE … ENGINE postgres OPTIONS (…)`.
 //!
-//! Invariant: a password is read out of the URL and never shown: not by `Debug`, not in an error. Errors name the option at fault and
-//! say nothing of the URL's text.
+//! Invariant: the password in the URL never appears in `Debug` output or in an error. Errors name the invalid option
+//! but do not quote the URL.
 
 use crate::site::limits::{Limits, invalid};
 use atoll_model::{Result, Site};
@@ -12,32 +12,32 @@ use std::time::Duration;
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode};
 
-/// The options of a site, in the order in which an error lists them.
+/// Returns the valid option names, in the order in which errors list them.
 fn names() -> Vec<&'static str> {
     ["url", "schema"].into_iter().chain(Limits::NAMES).collect()
 }
 
-/// Bytes of an identifier that PostgreSQL keeps.
+/// The maximum length of a PostgreSQL identifier in bytes.
 const NAME_LENGTH: usize = 63;
 
-/// How a PostgreSQL site is reached.
+/// The connection options of a PostgreSQL site.
 #[derive(Clone)]
 pub struct PostgresOptions {
-    /// Server, user, password, database: as the URL has them, with time-outs of the network.
+    /// The server, user, password and database from the URL, and the network timeouts.
     pub(super) config: Config,
-    /// Encryption, by the URL's `sslmode` and `sslrootcert`.
+    /// The TLS options, from the URL's `sslmode` and `sslrootcert`.
     pub(super) tls: tls::Options,
-    /// Where tables are made that are not adopted.
+    /// The schema in which Atoll creates its tables.
     pub(super) schema: String,
-    /// Limits of the connections.
+    /// The connection limits.
     pub(super) limits: Limits,
 }
 
 impl PostgresOptions {
-    /// Reads a site's options.
+    /// Parses a site's options.
     ///
     /// # Errors
-    /// `InvalidParameterValue`, naming the option.
+    /// `InvalidParameterValue`, naming the invalid option.
     pub fn of(site: &Site) -> Result<Self> {
         Self::parse(&site.options)
     }
@@ -45,10 +45,10 @@ impl PostgresOptions {
     fn parse(options: &BTreeMap<String, String>) -> Result<Self> {
         if let Some(unknown) = options.keys().find(|name| !names().contains(&name.as_str())) {
             return Err(invalid(format!("unrecognized site option \"{unknown}\""))
-                .hint(format!("Options of the engine postgres: {}.", names().join(", "))));
+                .hint(format!("Valid options for engine postgres are: {}.", names().join(", "))));
         }
         let url = options.get("url").ok_or_else(|| {
-            invalid("a site of the engine postgres needs the option \"url\"".into())
+            invalid("site option \"url\" is required for engine postgres".into())
                 .hint("OPTIONS (url 'postgres://user:password@host/database')")
         })?;
         let (tls, rest) = tls::Options::take(url).map_err(|why| invalid(format!("site option \"url\": {why}")))?;
@@ -62,9 +62,10 @@ impl PostgresOptions {
         })
     }
 
-    /// Has connections say whose they are, at the end of the application's name.
+    /// Appends an ownership marker to the connections' `application_name`.
     pub(super) fn mark(&mut self, owner: &str) {
-        // Servers of version 16 write four characters for each byte of others, and cut what is longer.
+        // PostgreSQL 16 escapes each non-ASCII byte as four characters and truncates long names, which could cut off
+        // the marker.
         let given = self.config.get_application_name().unwrap_or_default().chars();
         let room = NAME_LENGTH.saturating_sub(owner.len() + 3);
         let rest: String = given.map(|c| if matches!(c, ' '..='~') { c } else { '?' }).take(room).collect();
@@ -72,7 +73,7 @@ impl PostgresOptions {
         self.config.application_name(name);
     }
 
-    /// Host, port and database, for messages: nothing in it is secret.
+    /// Returns the host, port and database for use in messages. The result contains no secrets.
     pub fn address(&self) -> String {
         let port = self.config.get_ports().first().copied().unwrap_or(5432);
         let host = match self.config.get_hosts().first() {
@@ -98,25 +99,25 @@ impl fmt::Debug for PostgresOptions {
 
 fn config(url: &str) -> Result<Config> {
     let config: Config = url.parse().map_err(|e: tokio_postgres::Error| {
-        // The driver's parser names the option that it does not know, and repeats nothing else of the URL but malformed numbers.
+        // The driver's errors name an unknown option, but include nothing else from the URL except malformed numbers.
         let why = std::error::Error::source(&e).map(ToString::to_string).unwrap_or_default();
-        let why = if why.contains('`') || why.starts_with("unknown") { why } else { "it is malformed".to_owned() };
+        let why = if why.contains('`') || why.starts_with("unknown") { why } else { "malformed URL".to_owned() };
         invalid(format!("site option \"url\": {why}"))
             .hint("postgres://user:password@host:port/database?sslmode=require")
     })?;
     if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
-        return Err(invalid("site option \"url\" names no host".into()));
+        return Err(invalid("site option \"url\": host is missing".into()));
     }
     if config.get_user().is_none() {
-        return Err(invalid("site option \"url\" names no user".into()));
+        return Err(invalid("site option \"url\": user name is missing".into()));
     }
     Ok(config)
 }
 
-/// A peer that is gone without a word is noticed within a minute, unless the URL says otherwise.
+/// Applies connection defaults. Unless the URL overrides them, a dead peer is detected within a minute.
 fn defaults(mut config: Config, connect_timeout: Duration) -> Config {
     config.connect_timeout(connect_timeout);
-    // As for libpq: there is no encryption on sockets of the same host.
+    // As in libpq, connections over Unix-domain sockets are not encrypted.
     if config.get_hostaddrs().is_empty() && config.get_hosts().iter().all(|host| matches!(host, Host::Unix(_))) {
         config.ssl_mode(SslMode::Disable);
     }
@@ -137,7 +138,7 @@ fn defaults(mut config: Config, connect_timeout: Duration) -> Config {
 fn schema(text: Option<&String>) -> Result<String> {
     let name = text.map_or("atoll", String::as_str);
     if name.is_empty() || name.len() > NAME_LENGTH || name.contains('\0') || name.starts_with("pg_") {
-        return Err(invalid(format!("site option \"schema\": {name:?} is no name for a schema")));
+        return Err(invalid(format!("site option \"schema\": {name:?} is not a valid schema name")));
     }
     Ok(name.to_owned())
 }

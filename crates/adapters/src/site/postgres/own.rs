@@ -1,11 +1,11 @@
-//! The row that a branch has changed last. Who changes a row often reads it next, and need not ask the server for what it can have said with
-//! the change.
+//! Caches the row that a branch changed last. A transaction often reads a row right after changing it, and the write
+//! can return the new row to save that round trip.
 //!
-//! It says so where that was of use of late, and only of copies that Atoll has made: on others, a trigger may change a row after its
-//! change was answered.
+//! Writes return the row only if recent ones were read back, and only in tables that Atoll created. In an adopted
+//! table, a trigger may change the row after the write has returned.
 //!
-//! Invariant: what is kept is the row as the branch sees it. The branch has its lock, and forgets it with its next write, and when it returns
-//! to a savepoint.
+//! Invariant: the cached row is the row as the branch sees it. The branch holds its lock, and clears the cache at its
+//! next write or rollback to a savepoint.
 
 use super::layout::Layout;
 use atoll_model::{Row, Table, Value};
@@ -13,15 +13,16 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// After so many changed rows in a row that nobody reads back, changes tell no rows any more.
+/// The number of consecutive writes that are not read back after which writes stop returning the row.
 const PATIENCE: u32 = 16;
 
-/// Whether the changed rows of a copy are read back: how many more are told though nobody does.
+/// Predicts whether changed rows of a replica are read back. Counts the writes that may still return their row without
+/// a read.
 #[derive(Default)]
 pub(super) struct ReadBack(AtomicU32);
 
 impl ReadBack {
-    /// Whether a change is to tell the row as it has become.
+    /// Returns true if the next write should return the new row, and counts that write.
     pub(super) fn is_likely(&self) -> bool {
         let told = |left: u32| left.checked_sub(1);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, told).is_ok()
@@ -35,16 +36,16 @@ impl ReadBack {
 struct Changed {
     table: Arc<Table>,
     key: Vec<Value>,
-    /// `None`: the change has not told it.
+    /// `None` if the write did not return the row.
     row: Option<Row>,
 }
 
-/// What a branch remembers.
+/// The row that a branch changed last.
 #[derive(Default)]
 pub(super) struct Own(Mutex<Option<Changed>>);
 
 impl Own {
-    /// Remembers a row that was changed.
+    /// Caches a changed row.
     pub(super) fn keep(&self, layout: &Layout, key: &[Value], row: Option<Row>) {
         if !layout.adopted {
             *self.0.lock() = Some(Changed { table: layout.table.clone(), key: key.to_vec(), row });
@@ -55,7 +56,7 @@ impl Own {
         *self.0.lock() = None;
     }
 
-    /// The row with this key, if it is known.
+    /// Returns the row with the given key if it is cached.
     pub(super) fn read(&self, layout: &Layout, key: &[Value]) -> Option<Row> {
         let changed = self.0.lock();
         let is_it = |changed: &&Changed| Arc::ptr_eq(&changed.table, &layout.table) && changed.key == key;

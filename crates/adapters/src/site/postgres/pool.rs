@@ -1,4 +1,4 @@
-//! Connections to a PostgreSQL server, for the pool.
+//! Opens pooled connections to a PostgreSQL server.
 
 use super::connection::Connection;
 use super::options::PostgresOptions;
@@ -10,30 +10,30 @@ use atoll_ports::site::BranchOptions;
 use std::sync::Arc;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-/// Connections of a site.
+/// The connection pool of a site.
 pub(super) type Pool = pool::Pool<Connector>;
 
-/// A connection on loan. Dropping it gives it back.
+/// A connection borrowed from the pool. Dropping it returns it.
 pub(super) type Lease = pool::Lease<Connector>;
 
-/// A pool of so many connections at most; none is made yet.
+/// Creates an empty pool of at most `size` connections.
 pub(super) fn new(options: &PostgresOptions, site: &SiteName, size: usize) -> Arc<Pool> {
     let connector = Connector { options: options.clone(), site: site.clone() };
     Pool::new(connector, options.limits, site.clone(), size)
 }
 
-/// Makes connections.
+/// Opens connections for the pool.
 pub(super) struct Connector {
     options: PostgresOptions,
     site: SiteName,
 }
 
 impl Connector {
-    /// Sets what correctness rests on, whatever the server and the site's URL say, and tells the server's process. It is no option of the connection's
-    /// beginning, since poolers drop those or refuse them.
+    /// Applies the session settings that correctness depends on, overriding the server's and the URL's, and returns the
+    /// backend's process id. They are not sent as startup options, because connection poolers drop or reject those.
     async fn settle(&self, client: &Client) -> Result<u64> {
-        // Cursors are read to their end, so the plan for all rows is the one wanted. Every `synchronous_commit` but `off` waits for the server's disk;
-        // it is set even if it stays what it is, lest a reload of the configuration turn it off.
+        // Cursors are read to their end, so plan for all rows. Every `synchronous_commit` value but `off` waits for the
+        // local flush. It is set even if unchanged, so that a configuration reload cannot turn it off.
         let sql = format!(
             "SELECT pg_backend_pid(), set_config('standard_conforming_strings', 'on', false), \
              set_config('TimeZone', 'UTC', false), set_config('default_transaction_isolation', 'read committed', false), \
@@ -47,7 +47,7 @@ impl Connector {
             _ => None,
         });
         let process = row.and_then(|row| row.get(0)).and_then(|process| process.parse().ok());
-        process.ok_or_else(|| self.site.unavailable("it does not take settings of a session"))
+        process.ok_or_else(|| self.site.unavailable("could not apply session settings"))
     }
 }
 
@@ -60,13 +60,13 @@ impl pool::Connector for Connector {
         if connection.parameter("server_encoding") != Some("UTF8") {
             return Err(self
                 .site
-                .unavailable("its database is not encoded in UTF8")
-                .hint("CREATE DATABASE … ENCODING 'UTF8' TEMPLATE template0"));
+                .unavailable("database encoding is not UTF8")
+                .hint("Create the database with CREATE DATABASE ... ENCODING 'UTF8' TEMPLATE template0."));
         }
         let site = self.site.clone();
         tokio::spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(site = site.0, %error, "a connection has ended");
+                tracing::debug!(site = site.0, %error, "connection to site was closed");
             }
         });
         let process = self.settle(&client).await?;

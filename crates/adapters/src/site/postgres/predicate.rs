@@ -1,4 +1,4 @@
-//! Conditions of statements for PostgreSQL, and their parameters.
+//! WHERE conditions and their parameters for PostgreSQL statements.
 
 use super::layout::Layout;
 use super::values::{Param, Parameter};
@@ -27,12 +27,12 @@ impl Dialect for Layout {
     }
 }
 
-/// Values on their way to the site, for the driver.
+/// Wraps typed values as statement parameters.
 pub(super) fn parameters<'a>(values: &'a [(SqlType, Value)]) -> Vec<Param<'a>> {
     values.iter().map(|(ty, value)| Param(ty, value)).collect()
 }
 
-/// As the driver takes them.
+/// Pairs each parameter with its PostgreSQL type, as the driver requires.
 pub(super) fn typed<'a>(parameters: &'a [Param<'_>]) -> Vec<Parameter<'a>> {
     parameters.iter().map(|p| (p as _, super::values::param_type(p.0))).collect()
 }

@@ -1,7 +1,8 @@
-//! Queries as SELECT statements of PostgreSQL.
+//! Translates pushed-down queries to PostgreSQL SELECT statements.
 //!
-//! Invariant: the statement means what the query says: text is compared and ordered by its bytes, whatever the collations of the site,
-//! places of NULLs are written out, and every computed column has the type that the engine expects. What cannot be said so is refused.
+//! Invariant: a statement has the same meaning as its query. Text is compared and sorted by bytes regardless of the
+//! site's collations, NULL ordering is explicit, and every computed column has the type that the executor expects. A
+//! query that cannot be translated this way is rejected.
 
 use super::layout::{Layout, literal, quote};
 use super::types::is_text;
@@ -11,28 +12,29 @@ use atoll_ports::query::{Aggregate, Arithmetic, Comparison, Output, SiteExpr, Si
 use atoll_ports::site::Replica;
 use std::sync::Arc;
 
-/// A query as a statement.
+/// The SQL for a pushed-down query.
 pub(super) struct Statement {
-    /// The layout of the first source, for messages.
+    /// The layout of the first source, for error messages.
     pub(super) first: Arc<Layout>,
-    /// The text, without parameters.
+    /// The SQL text, which has no parameters.
     pub(super) sql: String,
-    /// The same where adopted columns have different collations, between which PostgreSQL does not choose.
+    /// The variant to use if adopted columns have different collations, which PostgreSQL cannot resolve.
     pub(super) mixed: Option<Mixed>,
 }
 
-/// A statement that names the collation of each adopted column. That keeps indexes of theirs from being used, so it is only for where it has to be.
+/// A statement with an explicit collation on each adopted text column. This prevents the use of their indexes, so it is
+/// used only when necessary.
 pub(super) struct Mixed {
     pub(super) sources: Vec<Arc<Layout>>,
     pub(super) sql: String,
 }
 
 impl Statement {
-    /// Writes a query, whose copies have the layouts that `layout` gives.
+    /// Translates a query. `layout` returns the layout of each replica.
     pub(super) fn new(query: &SiteQuery, layout: impl Fn(&Replica) -> Result<Arc<Layout>>) -> Result<Self> {
         let layouts = query.sources.iter().map(|source| layout(&source.replica)).collect::<Result<Vec<_>>>()?;
         one_copy_each(query)?;
-        let first = layouts.first().cloned().ok_or_else(|| Error::internal("a query of no table"))?;
+        let first = layouts.first().cloned().ok_or_else(|| Error::internal("query has no source table"))?;
         let select = |names_collations: bool| {
             let source = |layout: &Arc<Layout>| Source {
                 relation: layout.relation.clone(),
@@ -49,10 +51,10 @@ impl Statement {
     }
 }
 
-/// A query as PostgreSQL would be asked it, for people: its sources have their tables' names.
+/// Formats a query as PostgreSQL SQL for display, using the user's table names.
 ///
 /// # Errors
-/// `Internal`: it is no query.
+/// `Internal` if the query is malformed.
 pub(in crate::site) fn in_words(query: &SiteQuery) -> Result<String> {
     let source =
         |table: &Arc<Table>| Source { relation: quote(&table.name), table: table.clone(), names_collations: false };
@@ -62,19 +64,19 @@ pub(in crate::site) fn in_words(query: &SiteQuery) -> Result<String> {
 struct Source {
     relation: String,
     table: Arc<Table>,
-    /// Whether each text column has its collation beside it.
+    /// True if each text column is written with an explicit collation.
     names_collations: bool,
 }
 
-/// Writes a query of these sources.
+/// Writes the SQL for a query over these sources.
 struct Writer(Vec<Source>);
 
 impl Writer {
     fn source(&self, source: usize) -> Result<&Source> {
-        self.0.get(source).ok_or_else(|| Error::internal("a column of no source of the query"))
+        self.0.get(source).ok_or_else(|| Error::internal("column refers to an unknown source of the query"))
     }
 
-    /// An expression whose order matters.
+    /// Writes an expression for use in an ordering comparison. Text gets the `C` collation.
     fn by_bytes(&self, expr: &SiteExpr) -> Result<String> {
         let written = self.expr(expr)?;
         Ok(if is_text(&expr.ty()) { format!("{written} COLLATE \"C\"") } else { written })
@@ -101,7 +103,7 @@ impl Spelling for Writer {
             Value::Bool(b) => b.to_string(),
             Value::Int4(n) if *n >= 0 => n.to_string(),
             value if matches!(ty, SqlType::Numeric(_)) => format!("{}::numeric", literal(&text::to_text(ty, value))),
-            // As it is: the type's digits of a second would round it.
+            // Omit the type's fractional second precision, which would round the value.
             value => format!("{}::{}", literal(&text::to_text(ty, value)), ty.without_second_digits()),
         })
     }
@@ -147,12 +149,12 @@ impl Spelling for Writer {
         Ok(format!("{name}({distinct}{argument})"))
     }
 
-    /// A column as it is; anything else with its type, which may be another to PostgreSQL.
+    /// Writes a column unchanged, and casts any other expression, for which PostgreSQL may infer a different type.
     fn output(&self, output: &Output) -> Result<String> {
         let written = self.expr(&output.expr)?;
         Ok(match &output.expr {
             SiteExpr::Column { .. } => written,
-            // The digits that the engine wants are counted when the value comes.
+            // The required scale is applied when the value is decoded.
             _ if matches!(output.ty, SqlType::Numeric(_)) => format!("({written})::numeric"),
             _ => format!("({written})::{}", output.ty.without_second_digits()),
         })

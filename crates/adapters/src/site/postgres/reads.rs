@@ -1,7 +1,8 @@
-//! Rows read by their key outside of any transaction: several at a time, as one statement, and of them only the columns that are wanted.
+//! Point reads outside a transaction. Concurrent reads are batched into one statement that fetches only the requested
+//! columns.
 //!
-//! Invariant: a row is read after it was asked for, in a snapshot of its own statement, so the answer is one that a transaction of this
-//! read alone could have got. Only keys of one column are read together, of types whose equality is that of their bytes.
+//! Invariant: a row is read in a snapshot taken after it was requested, so the result is one that a separate
+//! transaction could have returned. Only single-column keys whose equality is bytewise are batched.
 
 use super::branch::decode_columns;
 use super::connection::Link;
@@ -16,35 +17,35 @@ use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, OnceLock};
 
-/// Statements for several keys take 2, 4, 8 … 64 of them: an exact number of parameters in each, so that the server sees that a plan for
-/// whatever keys costs what one for these keys does, and keeps it. (An array of unknown length it takes for ten values, and plans anew
-/// for every shorter one, which costs as much as running it.)
+/// The number of statement sizes for batches: 2, 4, 8, ... 64 keys. With a fixed number of parameters, a generic plan
+/// costs the same as a custom plan, so the server caches it. For an array parameter it assumes ten elements and replans
+/// every shorter one, which costs as much as running it.
 const SIZES: usize = 6;
 
-/// Sets of columns that are read by themselves; whoever wants another gets all columns.
+/// The maximum number of column sets with their own reader. Requests for other sets fetch all columns.
 const MAX_READERS: usize = 16;
 
-/// Who reads rows at any of these sites, by event loop.
+/// The expected callers of all PostgreSQL sites, for each event loop.
 static REGULARS: LazyLock<Nearby<Regulars>> = LazyLock::new(Nearby::default);
 
-/// Who reads rows of a copy by their keys.
+/// The point readers of a replica, by set of columns.
 #[derive(Default)]
 pub(super) struct Reads {
     by_columns: RwLock<HashMap<Box<[usize]>, Arc<Reader>>>,
     whole: OnceLock<Arc<Reader>>,
 }
 
-/// Reads some columns.
+/// The batchers and statements for reading one set of columns.
 struct Reader {
     batcher: Nearby<Batcher<Value, Result<Option<Row>>>>,
-    /// Those wanted and the key's, in the order in which they are asked for.
+    /// The requested columns and the key columns, in select-list order.
     columns: Vec<usize>,
     one: OnceLock<String>,
     several: [OnceLock<String>; SIZES],
 }
 
 impl Reads {
-    /// Who reads the columns wanted, or all.
+    /// Returns the reader for the requested columns, or the one for all columns if there are too many readers.
     fn reader(&self, layout: &Layout, wanted: &[usize]) -> Arc<Reader> {
         let is_full = {
             let readers = self.by_columns.read();
@@ -70,13 +71,13 @@ impl Reader {
         Reader { batcher: Nearby::default(), columns, one: OnceLock::new(), several: Default::default() }
     }
 
-    /// A statement for the rows that a condition holds for.
+    /// Returns the SELECT statement for a condition.
     fn statement(&self, layout: &Layout, condition: &str) -> String {
         format!("SELECT {} FROM {} WHERE {condition}", layout.list(&self.columns), layout.relation)
     }
 }
 
-/// The row with this key. Columns that are neither wanted nor the key's are NULL.
+/// Returns the row with the given key. Columns that are neither requested nor part of the key are NULL.
 pub(super) async fn read(site: &Shared, layout: &Layout, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
     if key.len() != layout.key.len() || key.iter().any(Value::is_null) {
         return Ok(None);
@@ -94,7 +95,7 @@ pub(super) async fn read(site: &Shared, layout: &Layout, key: &[Value], wanted: 
 fn goes_together(layout: &Layout) -> bool {
     layout.key.iter().all(|at| match layout.ty(*at) {
         SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Uuid => true,
-        // An adopted table's collation may take different texts for the same.
+        // An adopted table's collation may treat different strings as equal.
         SqlType::Text | SqlType::Varchar(_) => !layout.adopted,
         _ => false,
     })
@@ -116,7 +117,7 @@ async fn several(site: &Shared, layout: &Layout, reader: &Reader, keys: Vec<Valu
     }
 }
 
-/// The rows that there are of these keys, two at least, in any order.
+/// Fetches the existing rows for two or more keys, in any order.
 async fn found(site: &Shared, layout: &Layout, reader: &Reader, keys: &[Value]) -> Result<Vec<Row>> {
     let at = layout.key[0];
     let size = keys.len().next_power_of_two();
@@ -124,7 +125,7 @@ async fn found(site: &Shared, layout: &Layout, reader: &Reader, keys: &[Value]) 
         let list = (1..=size).map(|n| format!("${n}")).collect::<Vec<_>>().join(", ");
         reader.statement(layout, &format!("{} IN ({list})", layout.column(at)))
     });
-    // The last one again fills up the list.
+    // Pad the list by repeating the last key.
     let filled = keys.iter().chain(std::iter::repeat(&keys[keys.len() - 1])).take(size);
     let parameters: Vec<Param<'_>> = filled.map(|key| Param(layout.ty(at), key)).collect();
     ask(site, layout, reader, sql, &parameters).await

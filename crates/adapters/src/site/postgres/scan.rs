@@ -1,8 +1,9 @@
-//! Reading a copy: one row by its key, or a range of an order as Arrow batches.
+//! Reads a replica: one row by key, or an index range as Arrow batches.
 //!
-//! Invariant: an answer is never left half-read on the connection while somebody else waits for it: one scan's slow reader would hold up
-//! every other statement of the transaction. So large scans go through a cursor, in portions that are read to their end by a
-//! task of their own, the next one while the last is being used; two portions of about [`PORTION`] bytes are what a scan keeps in memory.
+//! Invariant: a result never stays partially read on the connection, where one slow consumer would block every other
+//! statement of the transaction. Large scans therefore use a cursor. A separate task reads each page completely and
+//! prefetches the next one while the current one is consumed. A scan holds at most two pages of about [`PORTION`] bytes
+//! in memory.
 
 use super::adopt;
 use super::branch::{Inner, decode_row};
@@ -28,17 +29,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Column, RowStream};
 
-/// A scan of at most so many rows is one answer.
+/// The largest LIMIT for which a scan runs without a cursor.
 const SMALL: usize = 1000;
 
-/// Rows of the first portion; the later ones follow from how large rows are.
+/// The number of rows in the first page. Later pages are sized from the average row size.
 const FIRST_PORTION: usize = 1000;
 const LAST_PORTION: usize = 65_536;
 
-/// Bytes that a portion shall have.
+/// The target size of a page in bytes.
 const PORTION: usize = 4 << 20;
 
-/// The row with this key.
+/// Returns the row with the given key.
 pub(super) async fn get(inner: &Arc<Inner>, layout: &Layout, key: &[Value]) -> Result<Option<Row>> {
     if key.len() != layout.key.len() || key.iter().any(Value::is_null) {
         return Ok(None);
@@ -53,13 +54,13 @@ pub(super) async fn get(inner: &Arc<Inner>, layout: &Layout, key: &[Value]) -> R
     rows.first().map(|row| decode_row(layout, row, 0)).transpose()
 }
 
-/// Rows of a range.
+/// Streams the rows of a range.
 pub(super) fn scan(inner: Arc<Inner>, layout: Arc<Layout>, request: ScanRequest) -> Result<BatchStream> {
     let plan = Plan::new(layout, &request)?;
     Ok(stream::once(async move { open(inner, plan).await }).try_flatten().boxed())
 }
 
-/// The answer to a query.
+/// Streams the result of a pushed-down query.
 pub(super) fn query(inner: Arc<Inner>, query: &SiteQuery, asked: Statement) -> BatchStream {
     let outputs = query.outputs.iter();
     let mut plan = Plan {
@@ -83,10 +84,10 @@ pub(super) fn query(inner: Arc<Inner>, query: &SiteQuery, asked: Statement) -> B
     stream::once(opened).try_flatten().boxed()
 }
 
-/// What to ask the site for, and in which form to give it.
+/// The statement that a scan runs, and its output schema.
 struct Plan {
     layout: Arc<Layout>,
-    /// What the columns are called; none: the answer is the number of rows.
+    /// The column names. If there are none, the statement returns only a row count.
     names: Vec<String>,
     types: Vec<SqlType>,
     schema: SchemaRef,
@@ -102,7 +103,7 @@ impl Plan {
         let (condition, values) = Condition::of_range(&*layout, &order, &request.range);
         let limit = request.limit.map(|n| format!(" LIMIT {n}")).unwrap_or_default();
         let sql = if request.columns.is_empty() {
-            // Only their number counts.
+            // Only the row count is needed.
             match request.limit {
                 None => format!("SELECT count(*) FROM {}{condition}", layout.relation),
                 Some(_) => format!("SELECT count(*) FROM (SELECT FROM {}{condition}{limit}) t", layout.relation),
@@ -173,20 +174,20 @@ async fn count(inner: &Inner, link: &Link, plan: Plan) -> Result<BatchStream> {
     Ok(stream::iter(columns::of_no_columns(plan.schema, rows, plan.batch_size)).boxed())
 }
 
-/// A cursor at the site, with a portion on its way.
+/// A cursor at the site, and the page that is being fetched.
 struct Cursor {
     inner: Arc<Inner>,
     link: Arc<Link>,
     plan: Arc<Plan>,
     name: String,
-    /// What [`Inner::close_cursor`] wants to know.
+    /// The number of savepoint rollbacks when the cursor was opened, for [`Inner::close_cursor`].
     returns: u64,
     ready: VecDeque<RecordBatch>,
     coming: Option<JoinHandle<Result<Portion>>>,
     asked: usize,
 }
 
-/// What one FETCH has brought.
+/// The rows that one FETCH returned.
 struct Portion {
     batches: VecDeque<RecordBatch>,
     rows: usize,
@@ -209,7 +210,7 @@ impl Cursor {
                 return Ok(Some(batch));
             }
             let Some(coming) = self.coming.take() else { return Ok(None) };
-            let fetched = coming.await.map_err(|e| Error::internal(format!("a scan at a site: {e}")))?;
+            let fetched = coming.await.map_err(|e| Error::internal(format!("task for a site scan failed: {e}")))?;
             let portion = self.inner.noting_failure_of(&self.plan.layout, fetched)?;
             if portion.rows == self.asked {
                 let size = (portion.bytes / portion.rows).max(1);
@@ -228,13 +229,14 @@ impl Cursor {
 impl Drop for Cursor {
     fn drop(&mut self) {
         if self.coming.is_some() {
-            // The task that fetches goes on to its portion's end, so that the connection is free for others after that.
+            // The fetching task still reads its page to the end, which frees the connection.
             self.inner.close_cursor(&self.link, &self.name, self.returns);
         }
     }
 }
 
-/// Sends a request now, before whatever is sent to the site next (a CLOSE, a return to a savepoint), and leaves its answer to a task.
+/// Sends a request immediately, ahead of any later CLOSE or rollback to a savepoint, and spawns a task to read its
+/// response.
 fn sent(request: impl Future<Output = Result<Portion>> + Send + 'static) -> JoinHandle<Result<Portion>> {
     let mut request = request.boxed();
     match (&mut request).now_or_never() {
@@ -243,13 +245,13 @@ fn sent(request: impl Future<Output = Result<Portion>> + Send + 'static) -> Join
     }
 }
 
-/// Declares the cursor and fetches at once.
+/// Declares the cursor and fetches the first page in one round trip.
 async fn first(link: Arc<Link>, plan: Arc<Plan>, name: String) -> Result<Portion> {
     let params = parameters(&plan.values);
     let typed = typed(&params);
     let sql = format!("DECLARE {name} NO SCROLL CURSOR FOR {}", plan.sql);
     let declaring = link.watched(link.client().execute_typed(&sql, &typed));
-    // In this order: both are sent by being polled first.
+    // The order matters, because each request is sent when it is first polled.
     let (declared, fetched) = future::join(declaring, fetch(&link, &plan, &name, FIRST_PORTION)).await;
     declared?.map_err(|e| link.failed(&e))?;
     fetched
@@ -269,7 +271,7 @@ async fn read(link: &Link, plan: &Plan, rows: RowStream) -> Result<Portion> {
     let mut rows = std::pin::pin!(rows);
     let mut portion = Portion { batches: VecDeque::new(), rows: 0, bytes: 0 };
     let mut batch = Batch::new(plan.schema.clone(), &plan.types);
-    // An answer is read to its end, also after a value that cannot be held.
+    // Read the result to its end even if a value cannot be decoded.
     let mut wrong = None;
     while let Some(row) = rows.next().await {
         let row = row.map_err(|e| link.failed(&e))?;
@@ -303,11 +305,12 @@ async fn read(link: &Link, plan: &Plan, rows: RowStream) -> Result<Portion> {
 }
 
 fn raw(row: &tokio_postgres::Row, at: usize) -> Result<Option<&[u8]>> {
-    let value = row.try_get::<_, Raw<'_>>(at).map_err(|e| Error::internal(format!("a row of a site: {e}")))?;
+    let value =
+        row.try_get::<_, Raw<'_>>(at).map_err(|e| Error::internal(format!("could not decode row from site: {e}")))?;
     Ok(value.0)
 }
 
-/// Whether the site's columns are of the types that the table's definition says.
+/// Checks that the result columns have the types in the table's definition.
 pub(super) fn check_types<'a>(
     table: &str,
     expected: impl Iterator<Item = (&'a str, &'a SqlType)>,
@@ -324,7 +327,7 @@ pub(super) fn check_types<'a>(
                     column.type_().name()
                 ),
             )
-            .hint("Somebody has changed the table at the site.")
+            .hint("The table may have been altered directly at the site.")
             .table(table));
         }
     }

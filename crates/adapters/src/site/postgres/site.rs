@@ -1,6 +1,6 @@
-//! The site: its connections, what is known of its tables, and the prepared transactions that it keeps.
+//! A PostgreSQL site: its connection pools, cached table layouts and prepared transactions.
 //!
-//! Invariant: opening a site connects to nothing, so a site that is down hinders nobody who does not need it.
+//! Invariant: opening a site does not connect, so a site that is down affects only the operations that need it.
 
 use super::branch::PostgresBranch;
 use super::connection::Link;
@@ -30,19 +30,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_postgres::types::Type;
 
-/// How long a purge waits for readers, in milliseconds, before it leaves it for another time.
+/// How long, in milliseconds, a purge waits for readers before it is postponed.
 const PURGE_PATIENCE: u32 = 500;
 
-/// Connections for what must not wait for transactions, and for what transactions wait for.
+/// The size of the control pool. It serves operations that must not wait for transactions, and operations that
+/// transactions wait for.
 const CONTROL_CONNECTIONS: usize = 2;
 
-/// Milliseconds that a question for statistics may wait for a lock.
+/// The lock timeout of a statistics query in milliseconds.
 const STATISTICS_LOCK_MS: u32 = 10;
 
-/// The same for what a site's tables are.
+/// The lock timeout for listing a site's tables in milliseconds.
 const SURVEY_LOCK_MS: u32 = 2000;
 
-/// How often it is looked whether connections have ended.
+/// The interval between checks that terminated connections have ended.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// A PostgreSQL database as a site.
@@ -52,7 +53,7 @@ pub struct PostgresSite {
     shared: Arc<Shared>,
 }
 
-/// What a site's branches share.
+/// The state that all branches of a site share.
 pub(super) struct Shared {
     pub(super) name: SiteName,
     pub(super) pool: Arc<Pool>,
@@ -61,16 +62,17 @@ pub(super) struct Shared {
     options: PostgresOptions,
     owner: Option<Owner>,
     clock: Clock,
-    /// By fragment, of the newest definition seen; one for each copy at the site.
+    /// The layout of each replica at the site, for the latest definition seen.
     layouts: RwLock<HashMap<FragmentId, Arc<Layout>>>,
     statistics: Statistics,
 }
 
 impl PostgresSite {
-    /// The site of this definition, which is a participant of its own. Connects to nothing yet. `owner`: whose its connections are, if there are several nodes.
+    /// Creates the site without connecting. The site is a separate participant. In a cluster, `owner` identifies the
+    /// node incarnation that owns its connections.
     ///
     /// # Errors
-    /// `InvalidParameterValue` for options that cannot be.
+    /// `InvalidParameterValue` for invalid options.
     pub fn open(site: &Definition, participant: ParticipantId, owner: Option<Owner>) -> Result<Arc<Self>> {
         let mut options = PostgresOptions::of(site)?;
         if let Some(owner) = &owner {
@@ -102,12 +104,12 @@ impl fmt::Debug for PostgresSite {
 }
 
 impl Shared {
-    /// A time that no earlier call has got: the server has no timestamps of commits to give.
+    /// Returns a unique timestamp. The server does not provide commit timestamps.
     pub(super) fn clock(&self) -> Timestamp {
         self.clock.now()
     }
 
-    /// The layout of a copy.
+    /// Returns the layout of a replica.
     pub(super) fn layout(&self, at: &Replica) -> Result<Arc<Layout>> {
         if let Some(layout) = self.layouts.read().get(&at.fragment)
             && Arc::ptr_eq(&layout.table, &at.table)
@@ -119,12 +121,12 @@ impl Shared {
         Ok(layout)
     }
 
-    /// The schema in which Atoll makes its tables.
+    /// Returns the schema in which Atoll creates its tables.
     pub(super) fn own_schema(&self) -> &str {
         &self.options.schema
     }
 
-    /// A transaction for the site's own business.
+    /// Begins a transaction on a control connection.
     async fn control(&self, begin: &str) -> Result<Link> {
         Link::begin(&self.control, begin).await
     }
@@ -134,10 +136,11 @@ impl Shared {
             Some(layout) => layout.relation.clone(),
             None => format!("{}.{}", quote(&self.options.schema), quote(&table_name(fragment))),
         };
-        // What ANALYZE has found, or what the statistics collector has counted since.
+        // Use the larger of the ANALYZE estimate and the statistics collector's count.
         let sql = "SELECT GREATEST(c.reltuples::bigint, COALESCE(s.n_live_tup, 0), 0), pg_relation_size(c.oid) \
                    FROM pg_class c LEFT JOIN pg_stat_user_tables s ON s.relid = c.oid WHERE c.oid = to_regclass($1)";
-        // The size of a table that somebody changes is waited for; and those who end that change wait for this connection.
+        // `pg_relation_size` waits for DDL on the table, and finishing that DDL's transaction may need this connection.
+        // Time out quickly.
         let link = self.control(&format!("BEGIN READ ONLY; SET LOCAL lock_timeout = {STATISTICS_LOCK_MS}")).await?;
         let rows = link.query(sql, &[(&relation, Type::TEXT)]).await?;
         let read = |at: usize| {
@@ -165,7 +168,8 @@ impl Site for PostgresSite {
     }
 
     fn is_down(&self) -> bool {
-        // Whichever needed a connection first has found out: commits are finished over the other pool than statements.
+        // Either pool may have detected the failure first: statements use the main pool, and finishing transactions may
+        // use the control pool.
         self.shared.pool.is_down() || self.shared.control.is_down()
     }
 
@@ -178,7 +182,7 @@ impl Site for PostgresSite {
     }
 
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
-        // The connection is taken with the first statement, when it is known what for.
+        // The connection is acquired by the first statement, which determines the kind of transaction.
         Ok(Arc::new(PostgresBranch::new(self.shared.clone(), options)))
     }
 
@@ -191,11 +195,11 @@ impl Site for PostgresSite {
             let shared = self.shared.clone();
             runtime.spawn(async move {
                 if let Err(error) = shared.ask_statistics(fragment).await {
-                    tracing::debug!(site = shared.name.0, %error, "no statistics");
+                    tracing::debug!(site = shared.name.0, %error, "could not fetch table statistics");
                 }
             });
         });
-        // Others write to the site, too: no two answers promise the same content.
+        // Other clients may write to the site, so the modification count must differ on every call.
         FragmentStatistics { modifications: self.shared.clock().0, ..known }
     }
 
@@ -213,7 +217,8 @@ impl Site for PostgresSite {
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
         let table = format!("{}.{}", quote(&self.shared.options.schema), quote(&table_name(fragment)));
-        // Adopted tables have other names, and stay. Who still reads this one is not waited for: others would queue up behind.
+        // Adopted tables have other names and are never dropped. Wait only briefly for readers, because other
+        // statements would queue behind the DROP.
         let link = self.shared.control(&format!("BEGIN; SET LOCAL lock_timeout = {PURGE_PATIENCE}")).await?;
         link.execute(&format!("DROP TABLE IF EXISTS {table}; COMMIT")).await?;
         link.ended();
@@ -227,7 +232,7 @@ impl Site for PostgresSite {
         if schema == self.shared.options.schema {
             return Err(Error::new(
                 ErrorKind::InvalidSchema,
-                format!("schema \"{schema}\" of site \"{site}\" is where Atoll keeps its own copies"),
+                format!("schema \"{schema}\" of site \"{site}\" is reserved for the tables that Atoll creates"),
             ));
         }
         let begin =
@@ -250,16 +255,20 @@ impl Site for PostgresSite {
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
         let link = self.shared.control("BEGIN READ ONLY").await?;
-        // A standby lists what it has replayed only once it is promoted: until then it has no answer. Asked first, as the list is whole before recovery ends.
+        // A standby lists prepared transactions only after it is promoted. Check for recovery first, because the list
+        // is complete before recovery ends.
         let recovers = self.shared.control.in_time(link.query("SELECT pg_is_in_recovery()", &[])).await?;
         if !recovers.first().is_some_and(|row| matches!(row.try_get(0), Ok(false))) {
-            return Err(self.shared.name.unavailable("the server is a standby, which does not tell what is prepared"));
+            return Err(self
+                .shared
+                .name
+                .unavailable("the server is a standby, which cannot list prepared transactions"));
         }
         let sql = "SELECT gid, (EXTRACT(EPOCH FROM prepared) * 1000000)::bigint FROM pg_prepared_xacts \
                    WHERE database = current_database() AND starts_with(gid, $1) ORDER BY gid";
         let asked = link.query(sql, &[(&PreparedName::PREFIX, Type::TEXT)]);
         let rows = self.shared.control.in_time(asked).await?;
-        // Of what is not a name, nobody here is the author.
+        // Skip invalid names, which Atoll cannot have written.
         let named = |row: &tokio_postgres::Row| {
             let name = PreparedName::new(row.try_get::<_, String>(0).ok()?).ok()?;
             Some(PreparedBranch { name, since: row.try_get(1).ok() })
@@ -272,13 +281,13 @@ impl Site for PostgresSite {
                    WHERE NOT l.granted";
         let link = Link::free(&self.shared.control).await?;
         let rows = self.shared.control.in_time(link.query(sql, &[])).await?;
-        // A prepared transaction has no process, and waits for nobody.
+        // Skip blockers without a process. They are prepared transactions, which never wait.
         let process = |row: &tokio_postgres::Row, at| u64::try_from(row.try_get::<_, i64>(at).ok()?).ok();
         Ok(rows.iter().filter_map(|row| Some((process(row, 0)?, process(row, 1).filter(|pid| *pid > 0)?))).collect())
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<Finished> {
-        // Whoever has prepared it has just given its connection back.
+        // Prefer the main pool, to which the preparing branch has just returned its connection.
         let link = match Link::spare(&self.shared.pool).await {
             Some(link) => link,
             None => Link::free(&self.shared.control).await?,
@@ -313,7 +322,7 @@ impl Site for PostgresSite {
             Lost::Run(run) => (format!("%[{}]", owner.of(run)), String::new()),
             Lost::AllOthers => (format!("%[{}%]", owner.of_all()), format!("%[{}]", owner.own())),
         };
-        // They are listed until what they had under way is undone.
+        // A terminated backend stays listed until its transaction has been rolled back.
         let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                    WHERE datname = current_database() AND application_name LIKE $1 AND application_name NOT LIKE $2";
         let link = Link::free(&self.shared.control).await?;

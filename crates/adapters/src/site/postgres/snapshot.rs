@@ -1,11 +1,13 @@
-//! Snapshots of the server (`pg_current_snapshot()`), and whether a row's version is in one.
+//! Parses server snapshots (`pg_current_snapshot()`) and tests whether a row version is visible in one.
 //!
-//! What a transaction does after a savepoint has a number of its own, which the server leaves out of what it says of a snapshot. So between the oldest transaction that was under
-//! way and the newest, a number that is not listed is that of one that had ended, or of a part of one that had not.
+//! Subtransactions have their own ids, which the server omits from a snapshot's list. An unlisted id between `xmin` and
+//! `xmax` therefore belongs either to a finished transaction or to a subtransaction of a running one.
 //!
-//! Invariant: a version that is [`Shown::Yes`] was committed before the snapshot was taken, one that is [`Shown::No`] was not.
+//! Invariant: a [`Shown::Yes`] version was committed before the snapshot was taken, and a [`Shown::No`] version was
+//! not.
 
-/// A snapshot: transactions below `xmin` have ended, those from `xmax` on have not begun, the listed ones are under way.
+/// A snapshot. Transactions below `xmin` have ended, those from `xmax` on have not started, and the listed ones are in
+/// progress.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Snapshot {
     xmin: u64,
@@ -13,13 +15,14 @@ pub(super) struct Snapshot {
     under_way: Vec<u64>,
 }
 
-/// The first number of an ordinary transaction; those below stand for rows that everybody sees.
+/// The first normal transaction id. Rows with a lower id are visible to all transactions.
 const FIRST_ORDINARY: u32 = 3;
 
-/// A version that seems to be so many transactions newer than a snapshot is in fact old: its number is of an earlier round.
+/// A version that appears more than this many transactions newer than a snapshot is in fact from before a wraparound.
 const FAR: u64 = 1 << 30;
 
-/// Whether a version is in a snapshot, and otherwise the full number of the transaction that has made it.
+/// The visibility of a row version in a snapshot. Unless it is visible, this includes the 64-bit id of the writing
+/// transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Shown {
     Yes,
@@ -28,7 +31,7 @@ pub(super) enum Shown {
 }
 
 impl Snapshot {
-    /// Reads `xmin:xmax:xip,xip`.
+    /// Parses `xmin:xmax:xip,xip`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split(':');
         let (xmin, xmax) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
@@ -36,7 +39,8 @@ impl Snapshot {
         Some(Snapshot { xmin, xmax, under_way: under_way.map(|x| x.parse().ok()).collect::<Option<_>>()? })
     }
 
-    /// Whether a version made by this transaction (the row's `xmin`) is in the snapshot. A row's number has 32 bits, those of a snapshot go on counting.
+    /// Returns the visibility of a row version with the given `xmin`. Rows have 32-bit transaction ids, and snapshots
+    /// 64-bit ones.
     pub(super) fn shows(&self, version: u32) -> Shown {
         if version < FIRST_ORDINARY {
             return Shown::Yes;
@@ -64,7 +68,7 @@ mod tests {
 
     #[test]
     fn what_a_snapshot_shows() {
-        let s = Snapshot::parse("100:105:100,103").expect("a snapshot");
+        let s = Snapshot::parse("100:105:100,103").expect("the snapshot should parse");
         let yes = [2, 99].map(|version| (version, Shown::Yes));
         let no = [100, 103, 105].map(|version| (version, Shown::No(version.into())));
         let perhaps = [101, 104].map(|version| (version, Shown::Perhaps(version.into())));
@@ -79,9 +83,9 @@ mod tests {
     fn numbers_come_round_again() {
         let round = 1u64 << 32;
         let s = Snapshot { xmin: round + 10, xmax: round + 10, under_way: vec![] };
-        assert_eq!(s.shows(u32::MAX), Shown::Yes, "just before the round");
+        assert_eq!(s.shows(u32::MAX), Shown::Yes, "just before wraparound");
         assert_eq!(s.shows(12), Shown::No(round + 12), "just after the snapshot");
-        // Two thousand million transactions ago.
+        // A version from two billion transactions ago.
         let s = Snapshot { xmin: round / 2 + 200, xmax: round / 2 + 200, under_way: vec![] };
         assert_eq!(s.shows(100), Shown::Yes);
     }

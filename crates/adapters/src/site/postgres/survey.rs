@@ -1,7 +1,7 @@
-//! The tables of a schema, as the site's own catalog describes them, for adopting many at once.
+//! Lists the tables of a schema from the server's catalog, for adopting many at once.
 //!
-//! Invariant: what is told of a table is from one snapshot. Partitions are told as the table that they are parts of; views, temporary tables and
-//! those of extensions are not told.
+//! Invariant: all descriptions come from one snapshot. A partitioned table is listed without its partitions. Views,
+//! temporary tables and extensions' tables are omitted.
 
 use super::connection::Link;
 use super::types;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
-/// The tables that are told.
+/// Selects the tables to list.
 const TABLES: &str = "pg_class c WHERE c.relnamespace = $1::text::regnamespace AND c.relkind IN ('r', 'p') \
      AND NOT c.relispartition AND c.relpersistence <> 't' \
      AND NOT EXISTS (SELECT FROM pg_depend e WHERE e.classid = 'pg_class'::regclass AND e.objid = c.oid AND e.deptype = 'e')";
@@ -45,7 +45,7 @@ fn indexes() -> String {
     )
 }
 
-/// The tables of a schema that is there, in a transaction that reads one snapshot.
+/// Returns the tables of an existing schema. The transaction must use a single snapshot.
 pub(super) async fn tables(link: &Link, schema: &str) -> Result<Vec<SiteTable>> {
     let mut tables: BTreeMap<String, SiteTable> = BTreeMap::new();
     for row in link.query(&columns(), &[(&schema, Type::TEXT)]).await? {
@@ -70,8 +70,8 @@ fn column(row: &Row) -> Result<(String, SiteColumn), tokio_postgres::Error> {
     let (oid, modifier): (u32, i32) = (row.try_get(2)?, row.try_get(3)?);
     let (generated, always, exact): (bool, bool, bool) = (row.try_get(6)?, row.try_get(7)?, row.try_get(8)?);
     let problem = match (generated || always, exact) {
-        (true, _) => Some("the site generates its values and takes none"),
-        (_, false) => Some("its collation takes different texts for equal"),
+        (true, _) => Some("the site generates its values"),
+        (_, false) => Some("its collation is nondeterministic"),
         _ => None,
     };
     let sequence = match row.try_get::<_, Option<i64>>(10)? {
@@ -98,5 +98,5 @@ fn column(row: &Row) -> Result<(String, SiteColumn), tokio_postgres::Error> {
 }
 
 fn unread(error: tokio_postgres::Error) -> Error {
-    Error::internal(format!("what a site says of its tables: {error}"))
+    Error::internal(format!("could not decode table description from site: {error}"))
 }

@@ -1,4 +1,4 @@
-//! Encrypted connections for the driver.
+//! TLS support for the PostgreSQL driver.
 
 use atoll_tls::Options;
 use std::future::Future;
@@ -13,15 +13,15 @@ use tokio_rustls::client;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::{InvalidDnsNameError, ServerName};
 
-/// Makes encrypted connections.
+/// Opens TLS connections.
 #[derive(Clone)]
 pub struct Tls(Arc<ClientConfig>);
 
 impl Tls {
-    /// As a URL wants them.
+    /// Creates a connector from a URL's TLS options.
     ///
     /// # Errors
-    /// What is wrong with the authority's file, which is named.
+    /// A message that names the root certificate file if it cannot be used.
     pub(super) fn new(options: &Options) -> Result<Self, String> {
         Ok(Tls(Arc::new(options.client_config()?)))
     }
@@ -36,13 +36,14 @@ where
     type Error = InvalidDnsNameError;
 
     fn make_tls_connect(&mut self, domain: &str) -> Result<Handshake, InvalidDnsNameError> {
-        // A server without a name (a socket, or an address alone) is never asked to prove one: the driver refuses to encrypt then.
+        // The placeholder is never verified. The driver does not use TLS for a server without a host name, such as a
+        // socket or a bare address.
         let name = if domain.is_empty() { "localhost" } else { domain };
         Ok(Handshake { connector: TlsConnector::from(self.0.clone()), name: ServerName::try_from(name.to_owned())? })
     }
 }
 
-/// An encrypted connection about to be made.
+/// A TLS handshake that has not started yet.
 pub struct Handshake {
     connector: TlsConnector,
     name: ServerName<'static>,

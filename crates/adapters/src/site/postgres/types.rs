@@ -1,16 +1,17 @@
-//! Which type of PostgreSQL holds which of Atoll's: one function each way. `docs/types.md` shows both as a table.
+//! Maps Atoll's types to PostgreSQL column types and back. `docs/types.md` lists both mappings.
 //!
-//! Invariant: a value that a column can hold comes back as it was, and text is ordered by its bytes, as everywhere in Atoll.
+//! Invariant: any value that a column can hold is read back unchanged, and text sorts by bytes, as it does elsewhere in
+//! Atoll.
 
 use atoll_model::{Column, Error, Result, SqlType};
 
-/// Digits at most of a `numeric` in Atoll.
+/// The maximum precision of a `numeric` in Atoll.
 const MAX_PRECISION: i32 = 38;
 
-/// Bytes that PostgreSQL adds to a length in a type modifier.
+/// The offset that PostgreSQL adds to a length in a type modifier (`VARHDRSZ`).
 const MODIFIER_HEADER: i32 = 4;
 
-/// The type with which a column is declared at the site, collation included.
+/// Returns the site's type for a column, including the collation.
 pub(super) fn declared(column: &Column) -> Result<String> {
     let ty = &column.ty;
     let refused = |why: &str| {
@@ -23,12 +24,12 @@ pub(super) fn declared(column: &Column) -> Result<String> {
     if let SqlType::Array(item) = ty
         && matches!(**item, SqlType::Array(_))
     {
-        return refused("PostgreSQL has no arrays of arrays, only arrays of several dimensions.");
+        return refused("PostgreSQL supports multidimensional arrays, but not arrays of arrays.");
     }
     Ok(if is_text(ty) { format!("{ty} COLLATE \"C\"") } else { ty.to_string() })
 }
 
-/// Whether values of the type are ordered by a collation.
+/// Returns true if values of the type are ordered by a collation.
 pub(super) fn is_text(ty: &SqlType) -> bool {
     match ty {
         SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) => true,
@@ -37,13 +38,13 @@ pub(super) fn is_text(ty: &SqlType) -> bool {
     }
 }
 
-/// What makes a value of a list that `unnest` has taken apart one of the type: arrays travel as texts.
+/// Returns the cast, if any, that an element from `unnest` needs to get the given type. Array values are sent as text.
 pub(super) fn from_list(ty: &SqlType) -> String {
-    // Values that are looked for may have more digits of a second than the column.
+    // A lookup value may have more fractional second digits than the column.
     if matches!(ty, SqlType::Array(_)) { format!("::{}", ty.without_second_digits()) } else { String::new() }
 }
 
-/// The type of a site's column, by its oid and modifier. `None`: one whose values Atoll cannot carry.
+/// Maps a site's type OID and modifier to an Atoll type. Returns `None` if Atoll cannot represent its values.
 pub(super) fn of_site(oid: u32, modifier: i32) -> Option<SqlType> {
     let limited = (modifier >= MODIFIER_HEADER).then_some(modifier - MODIFIER_HEADER);
     let digits = u8::try_from(modifier).ok();
@@ -64,13 +65,14 @@ pub(super) fn of_site(oid: u32, modifier: i32) -> Option<SqlType> {
         SqlType::Time(_) => SqlType::Time(digits),
         SqlType::Timestamp(_) => SqlType::Timestamp(digits),
         SqlType::TimestampTz(_) => SqlType::TimestampTz(digits),
-        // The modifier of an array is that of its items.
+        // An array's modifier applies to its elements.
         SqlType::Array(item) => SqlType::Array(Box::new(of_site(item.pg_oid(), modifier)?)),
         other => other,
     })
 }
 
-/// Whether values of a site's column of one type are values of a table's column of another: the same type, or a text that may be longer.
+/// Returns true if a column of type `site` holds the values of type `table`. The types must match or both be text of
+/// unlimited length.
 pub(super) fn carries(site: &SqlType, table: &SqlType) -> bool {
     let loose = |ty: &SqlType| matches!(ty, SqlType::Text | SqlType::Varchar(None));
     site.has_values_of(table) || (loose(site) && loose(table))

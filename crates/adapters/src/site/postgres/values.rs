@@ -1,6 +1,7 @@
-//! Values in PostgreSQL's binary form (`typsend`, `typreceive`), both ways.
+//! Encodes and decodes values in PostgreSQL's binary format (`typsend`, `typreceive`).
 //!
-//! Invariant: [`decode`] of what [`encode`] wrote is the value; a value of the site that the type cannot hold is an error.
+//! Invariant: a value that is written with [`encode`] and read with [`decode`] is unchanged. A site's value that
+//! Atoll's type cannot represent is an error.
 
 use super::numeric;
 use atoll_model::text::{Inet, Interval};
@@ -9,26 +10,26 @@ use bytes::{BufMut, Bytes, BytesMut};
 use std::error::Error as StdError;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
-/// Days and microseconds from 1970 to 2000, where PostgreSQL's calendar begins.
+/// The offset of PostgreSQL's epoch (2000-01-01) from the Unix epoch.
 const EPOCH_DAYS: i32 = 10_957;
 const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * 86_400_000_000;
 
-/// Version byte in front of a binary `jsonb`.
+/// The version byte that precedes a binary `jsonb` value.
 const JSONB_VERSION: u8 = 1;
 
-/// A value on its way to the site.
+/// A typed value as a statement parameter.
 #[derive(Debug)]
 pub(super) struct Param<'a>(pub(super) &'a SqlType, pub(super) &'a Value);
 
-/// A value as it is sent.
+/// A parameter that is already encoded.
 #[derive(Debug)]
 pub(super) struct Encoded(Option<Bytes>);
 
 impl Encoded {
-    /// Encodes a value of this type.
+    /// Encodes a value of the given type.
     ///
     /// # Errors
-    /// The server's type has no such value.
+    /// Fails if the value cannot be represented in the server's type.
     pub(super) fn new(ty: &SqlType, value: &Value) -> Result<Self> {
         if value.is_null() {
             return Ok(Encoded(None));
@@ -39,20 +40,21 @@ impl Encoded {
     }
 }
 
-/// Values of one column on their way to the site, as one array.
+/// The values of one column as an array parameter.
 #[derive(Debug)]
 pub(super) struct Params<'a>(pub(super) &'a SqlType, pub(super) Vec<&'a Value>);
 
-/// A parameter with its type, as the driver takes it.
+/// A parameter and its type, as the driver requires.
 pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
-/// What the driver is told of a parameter.
+/// Returns the driver's type for a parameter.
 pub(super) fn param_type(ty: &SqlType) -> Type {
-    // Every type that Atoll carries is built in, and so known to the driver.
+    // All of Atoll's types are built-in PostgreSQL types, which the driver supports.
     Type::from_oid(ty.pg_oid()).unwrap_or(Type::TEXT)
 }
 
-/// As [`param_type`], of an array of such values. Arrays travel as texts, for `unnest` would take them apart.
+/// Like [`param_type`], for an array of such values. Array values are sent as text, because `unnest` would flatten
+/// them.
 pub(super) fn params_type(ty: &SqlType) -> Type {
     match ty {
         SqlType::Array(_) => Type::TEXT_ARRAY,
@@ -111,7 +113,7 @@ impl ToSql for Params<'_> {
     to_sql_checked!();
 }
 
-/// Writes a value that is not NULL.
+/// Encodes a non-NULL value.
 pub(super) fn encode(ty: &SqlType, value: &Value, out: &mut BytesMut) -> Result<()> {
     match (ty, value) {
         (SqlType::Bool, Value::Bool(v)) => out.put_u8(u8::from(*v)),
@@ -148,19 +150,19 @@ pub(super) fn encode(ty: &SqlType, value: &Value, out: &mut BytesMut) -> Result<
         (SqlType::Array(item), Value::Array(items)) => {
             array(item.pg_oid(), &items.iter().collect::<Vec<_>>(), out, |value, out| encode(item, value, out))?;
         }
-        (ty, value) => return Err(Error::internal(format!("{value:?} is no value of type {ty}"))),
+        (ty, value) => return Err(Error::internal(format!("value {value:?} is not of type {ty}"))),
     }
     Ok(())
 }
 
-/// An array of one dimension.
+/// Encodes a one-dimensional array.
 fn array(
     item: u32,
     values: &[&Value],
     out: &mut BytesMut,
     encode: impl Fn(&Value, &mut BytesMut) -> Result<()>,
 ) -> Result<()> {
-    let too_long = || Error::new(ErrorKind::ProgramLimit, "an array is too long for a site");
+    let too_long = || Error::new(ErrorKind::ProgramLimit, "array is too large to send to a site");
     out.put_i32(i32::from(!values.is_empty()));
     out.put_i32(i32::from(values.iter().any(|v| v.is_null())));
     out.put_u32(item);
@@ -183,7 +185,7 @@ fn array(
     Ok(())
 }
 
-/// A column's bytes as they came, `None` for NULL.
+/// The undecoded bytes of a column, or `None` for NULL.
 pub(super) struct Raw<'a>(pub(super) Option<&'a [u8]>);
 
 impl<'a> FromSql<'a> for Raw<'a> {
@@ -200,7 +202,7 @@ impl<'a> FromSql<'a> for Raw<'a> {
     }
 }
 
-/// Reads a value.
+/// Decodes a non-NULL value.
 pub(super) fn decode(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
     Ok(match ty {
         SqlType::Bool => Value::Bool(boolean(bytes)?),
@@ -233,12 +235,12 @@ pub(super) fn decode(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
     })
 }
 
-/// The text of an `inet`.
+/// Decodes an `inet` to text.
 pub(super) fn address(bytes: &[u8]) -> Result<String> {
-    Inet::from_bytes(bytes).map(|address| address.to_string()).ok_or_else(|| malformed("an inet of an unknown family"))
+    Inet::from_bytes(bytes).map(|address| address.to_string()).ok_or_else(|| malformed("unknown inet address family"))
 }
 
-/// The text of an `interval`.
+/// Decodes an `interval` to text.
 pub(super) fn span(bytes: &[u8]) -> Result<String> {
     let [a, b, c, d, e, f, g, h, days @ .., m, n, o, p] = fixed::<16>(bytes)?;
     let span = Interval {
@@ -249,65 +251,65 @@ pub(super) fn span(bytes: &[u8]) -> Result<String> {
     Ok(span.to_string())
 }
 
-/// Bytes of a known number.
+/// Checks that a value has exactly `N` bytes and returns them.
 pub(super) fn fixed<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
     bytes.try_into().map_err(|_| malformed(&format!("{} bytes instead of {N}", bytes.len())))
 }
 
-/// A `boolean`.
+/// Decodes a `boolean`.
 pub(super) fn boolean(bytes: &[u8]) -> Result<bool> {
     Ok(fixed::<1>(bytes)?[0] != 0)
 }
 
-/// The text that carries a value of a text type, as Atoll has it.
+/// Decodes a value of a text type, removing the `jsonb` version byte and `char` padding.
 pub(super) fn characters<'a>(ty: &SqlType, bytes: &'a [u8]) -> Result<&'a str> {
     let bytes = match (ty, bytes) {
         (SqlType::Jsonb, [JSONB_VERSION, rest @ ..]) => rest,
-        (SqlType::Jsonb, _) => return Err(malformed("jsonb of an unknown version")),
+        (SqlType::Jsonb, _) => return Err(malformed("unknown jsonb version")),
         _ => bytes,
     };
     let characters = std::str::from_utf8(bytes)
-        .map_err(|_| Error::new(ErrorKind::InvalidEncoding, "a site sent text that is not UTF-8"))?;
+        .map_err(|_| Error::new(ErrorKind::InvalidEncoding, "text value from site is not valid UTF-8"))?;
     Ok(if matches!(ty, SqlType::Char(_)) { characters.trim_end_matches(' ') } else { characters })
 }
 
-/// A `date`, in days since 1970.
+/// Decodes a `date` to days since the Unix epoch.
 pub(super) fn date(bytes: &[u8]) -> Result<i32> {
     let days = i32::from_be_bytes(fixed(bytes)?);
     let known = days.checked_add(EPOCH_DAYS).filter(|_| days != i32::MIN);
     known.ok_or_else(infinite)
 }
 
-/// A `timestamp` of either kind, in microseconds since 1970.
+/// Decodes a `timestamp` or `timestamptz` to microseconds since the Unix epoch.
 pub(super) fn instant(bytes: &[u8]) -> Result<i64> {
     let micros = i64::from_be_bytes(fixed(bytes)?);
     let known = micros.checked_add(EPOCH_MICROS).filter(|_| micros != i64::MIN);
     known.ok_or_else(infinite)
 }
 
-/// The elements of an array.
+/// Splits an array into its undecoded elements.
 pub(super) fn elements(bytes: &[u8]) -> Result<Vec<Option<&[u8]>>> {
     use fallible_iterator::FallibleIterator as _;
     let array = postgres_protocol::types::array_from_sql(bytes).map_err(|e| malformed(&e.to_string()))?;
     let dimensions: Vec<_> = array.dimensions().collect().map_err(|e| malformed(&e.to_string()))?;
     if dimensions.len() > 1 || dimensions.iter().any(|d| d.lower_bound != 1) {
         return Err(Error::unsupported(
-            "an array of a site with several dimensions or a lower bound other than 1 is not supported",
+            "arrays with multiple dimensions or a lower bound other than 1 cannot be read from a site",
         ));
     }
     array.values().collect().map_err(|e| malformed(&e.to_string()))
 }
 
 fn malformed(why: &str) -> Error {
-    Error::new(ErrorKind::InvalidBinary, format!("a malformed value from a site: {why}"))
+    Error::new(ErrorKind::InvalidBinary, format!("malformed value from site: {why}"))
 }
 
 fn infinite() -> Error {
-    Error::new(ErrorKind::DatetimeOverflow, "a date or time of a site cannot be held: it is infinite")
+    Error::new(ErrorKind::DatetimeOverflow, "infinite date or timestamp from site is not supported")
 }
 
 fn too_early() -> Error {
-    Error::new(ErrorKind::DatetimeOverflow, "a date or time cannot be held at a site: it is out of range")
+    Error::new(ErrorKind::DatetimeOverflow, "date or timestamp is out of range for a PostgreSQL site")
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! Writing rows at a PostgreSQL site: few statements for many rows.
+//! Writes rows at a PostgreSQL site, with many rows in each statement.
 //!
-//! Few new rows are one INSERT, many a binary COPY.
+//! A small number of new rows is written with INSERT, and a large number with binary COPY.
 //!
-//! Invariant: every statement touches exactly as many rows as it was given; if it does not, the transaction has lost its locks, and fails.
+//! Invariant: every statement affects exactly as many rows as it was given. Otherwise the transaction has lost its
+//! locks and fails.
 
 use super::branch::{Inner, decode_row};
 use super::connection::Link;
@@ -20,22 +21,22 @@ use bytes::{BufMut as _, BytesMut};
 use futures::SinkExt as _;
 use std::fmt::Write as _;
 
-/// What a statement may have at most.
+/// The size limits of one statement.
 const LIMITS: Chunks = Chunks { rows: 2000, bytes: 4 << 20 };
 
-/// Bytes of a new row that may wait for the next statement.
+/// The maximum size in bytes of a row whose insert may be deferred.
 const HELD: usize = 8 << 10;
 
-/// New rows from which COPY pays.
+/// The number of new rows from which COPY is faster than INSERT.
 const MANY: usize = 200;
 
-/// Bytes of a message of COPY.
+/// The target size of a COPY data message in bytes.
 const COPY_MESSAGE: usize = 1 << 16;
 
-/// What a binary COPY begins with: a signature, no flags, no extension.
+/// The header of a binary COPY: the signature, no flags and no extension.
 const COPY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
 
-/// Applies changes.
+/// Applies row changes to a replica.
 pub(super) async fn apply(inner: &Inner, layout: &Layout, changes: Vec<RowChange>) -> Result<()> {
     if changes.is_empty() {
         return Ok(());
@@ -94,11 +95,11 @@ async fn delete(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
 }
 
 async fn update(link: &Link, layout: &Layout, rows: &[(&Row, &Row)]) -> Result<()> {
-    // What nobody changes is not sent: large values stay where they are.
+    // Send only the changed columns, to avoid rewriting large values.
     let mut set: Vec<usize> =
         (0..layout.table.columns.len()).filter(|at| rows.iter().any(|(old, new)| old[*at] != new[*at])).collect();
     if set.is_empty() {
-        // An update that changes nothing is one nevertheless, for those who wait for it.
+        // Run the update even if it changes nothing, because waiting transactions must see a new row version.
         set.extend(layout.key.first());
     }
     let touched = match rows {
@@ -155,7 +156,7 @@ async fn insert(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
     expect(&layout.table, touched, rows.len())
 }
 
-/// Changes one row by expressions over it.
+/// Updates one row with expressions over its columns. Returns false if the row does not exist.
 pub(super) async fn update_row(
     inner: &Inner,
     layout: &Layout,
@@ -190,7 +191,7 @@ pub(super) async fn update_row(
     Ok(is_there)
 }
 
-/// Writes an expression over the row, with its constants as parameters, so that the statement is the same the next time.
+/// Writes an expression over the row. Constants become parameters, so that the prepared statement can be reused.
 fn formula<'a>(
     layout: &Layout,
     expr: &'a SiteExpr,
@@ -211,12 +212,12 @@ fn formula<'a>(
             formula(layout, right, values, sql)?;
             sql.push(')');
         }
-        other => return Err(Error::unsupported(format!("{other:?} in an update of one row is not supported"))),
+        other => return Err(Error::unsupported(format!("{other:?} is not supported in a single-row update"))),
     }
     Ok(())
 }
 
-/// Inserts many rows. They are encoded as they are sent, a message at a time.
+/// Inserts rows with COPY, encoding one message at a time.
 async fn copy(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
     let sql = format!("COPY {} ({}) FROM STDIN BINARY", layout.relation, layout.columns);
     link.settle().await?;
@@ -231,7 +232,7 @@ async fn copy(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
                 sink.feed(message.split().freeze()).await.map_err(|e| link.failed(&e))?;
             }
         }
-        // The end of all rows.
+        // The trailer of a binary COPY.
         message.put_i16(-1);
         sink.feed(message.freeze()).await.map_err(|e| link.failed(&e))?;
         sink.as_mut().finish().await.map_err(|e| link.failed(&e))
@@ -241,7 +242,7 @@ async fn copy(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
 }
 
 fn encode_row(layout: &Layout, row: &Row, message: &mut BytesMut) -> Result<()> {
-    let too_large = || Error::new(ErrorKind::ProgramLimit, "a row is too large for a site");
+    let too_large = || Error::new(ErrorKind::ProgramLimit, "row is too large to send to a site");
     message.put_i16(i16::try_from(row.len()).map_err(|_| too_large())?);
     for (at, value) in row.iter().enumerate() {
         if value.is_null() {
@@ -257,10 +258,10 @@ fn encode_row(layout: &Layout, row: &Row, message: &mut BytesMut) -> Result<()> 
     Ok(())
 }
 
-/// Lists of values as a table `u`: of keys (`k0` …), then of other values (`v0` …).
+/// Array parameters unnested into a table `u`, with key columns `k0`, ... followed by value columns `v0`, ...
 struct List {
     from: String,
-    /// The rows of `t` that have its keys.
+    /// The condition that joins `u` to the table `t` by key.
     equal: String,
 }
 

@@ -1,6 +1,6 @@
-//! A transaction's part at another node.
+//! A transaction's branch on another node.
 //!
-//! Whether it has written or locked is known from the answers: each tells how the branch stands.
+//! Every response reports whether the branch has written and whether it holds locks.
 
 use super::RemoteNode;
 use super::definitions::{Known, is_untold};
@@ -21,10 +21,10 @@ use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// The owner of locks of a branch whose node has not answered yet. It has none.
+/// The lock owner id before the node's first response, when the branch holds no locks.
 const NOBODY: u64 = u64::MAX;
 
-/// A branch at another node.
+/// A branch on another node.
 pub(super) struct RemoteBranch {
     node: Arc<RemoteNode>,
     line: Arc<Line>,
@@ -35,9 +35,10 @@ pub(super) struct RemoteBranch {
 struct State {
     snapshot: Timestamp,
     standing: Standing,
-    /// For each savepoint, whether something had been written by then.
+    /// For each savepoint, whether the branch had written before it.
     savepoints: Vec<bool>,
-    /// What requests before this one have written is undone.
+    /// The number of the first request after the last rollback to a savepoint. Earlier responses may report writes that
+    /// were undone.
     since: u64,
 }
 
@@ -52,7 +53,7 @@ impl RemoteBranch {
         self.learn(self.line.ask(request).await?)
     }
 
-    /// Asks for something that is about a copy.
+    /// Sends a request for a replica. Retries once with the table's definition if the node does not have it.
     async fn ask_of<'a, T: DeserializeOwned>(&self, at: &Replica, request: impl Fn(At) -> Request<'a>) -> Result<T> {
         let (table, node) = (self.known(at), &self.node.peer);
         let mut outcome = self.ask(request(table.at(at, node))).await;
@@ -75,14 +76,14 @@ impl RemoteBranch {
         answer.outcome
     }
 
-    /// Ends the transaction by a request. Outer errors: nobody has answered.
+    /// Ends the transaction with a request and closes the stream. The outer error means that no response arrived.
     async fn end<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<Result<T>> {
         let answer = self.line.ask(request).await;
         self.line.close(ended());
         Ok(answer?.outcome)
     }
 
-    /// Whether there is nothing to end: what was said and not asked has not reached the node.
+    /// Returns true if no request has been sent, so that the node has nothing to end. Fails if the stream is closed.
     fn is_new(&self) -> Result<bool> {
         match self.line.over() {
             Some(over) => Err(over),
@@ -103,7 +104,7 @@ fn ended() -> Error {
 
 #[dyn_async]
 impl Branch for RemoteBranch {
-    /// Near the time of the snapshot: which it is, only the node knows.
+    /// Returns the approximate snapshot time. The exact one is known only on the node.
     fn snapshot(&self) -> Timestamp {
         self.state.lock().snapshot
     }
@@ -125,7 +126,7 @@ impl Branch for RemoteBranch {
 
     fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
         let table = self.known(at);
-        // From here on, what is said comes after it.
+        // Queue the request now, so that it precedes all later ones.
         let number = self.line.put(Request::Scan(table.at(at, &self.node.peer), request))?;
         Ok(Scan::new(self.line.clone(), number, vec![table]).stream())
     }
@@ -162,7 +163,7 @@ impl Branch for RemoteBranch {
     }
 
     async fn apply_once(&self, at: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
-        // A node that has a copy of a leaderless table understands this.
+        // Every node that has a replica of a leaderless table supports this request.
         self.ask_of(at, |at| Request::ApplyOnce(at, Cow::Borrowed(&changes), Cow::Borrowed(request))).await
     }
 
@@ -203,7 +204,7 @@ impl Branch for RemoteBranch {
         self.ask_of(at, Request::Clear).await
     }
 
-    /// They are at home with the coordinator.
+    /// Node metadata is stored on the coordinator.
     fn meta(&self) -> Option<&dyn Meta> {
         None
     }
@@ -212,13 +213,13 @@ impl Branch for RemoteBranch {
         self.line.greeting().map_or(NOBODY, |greeting| greeting.owner)
     }
 
-    /// As the node has said last: it does when a wait has lasted for a while.
+    /// Returns the blockers that the node last reported. It reports them once a lock wait has lasted for a while.
     fn blocked_by(&self) -> Vec<u64> {
         self.line.blocked()
     }
 
     fn savepoint(&self) -> u64 {
-        // Under the lock, both sides count alike.
+        // Hold the lock, so that both sides number savepoints in the same order.
         let mut state = self.state.lock();
         self.line.say(&Command::Savepoint);
         let wrote = state.standing.writes;
@@ -229,7 +230,7 @@ impl Branch for RemoteBranch {
     fn rollback_to(&self, savepoint: u64) {
         let mut state = self.state.lock();
         state.since = self.line.say(&Command::RollbackTo(savepoint));
-        // One that is not there was given out by another branch.
+        // An unknown savepoint was created by another branch.
         let wrote = usize::try_from(savepoint).ok().and_then(|at| state.savepoints.get(at).copied());
         state.standing.writes = wrote.unwrap_or(state.standing.writes);
     }
@@ -258,9 +259,9 @@ impl Branch for RemoteBranch {
             Outcome::Never => Err(lost.detail("The transaction was rolled back.")),
             Outcome::Forgotten => Err(Error::new(
                 ErrorKind::StatementCompletionUnknown,
-                format!("the connection to a site was lost during a commit: {lost}"),
+                format!("connection to a site was lost during a commit: {lost}"),
             )
-            .hint("The transaction may have been committed: look at its effects before running it again.")
+            .hint("The transaction may have committed. Check its effects before retrying it.")
             .indeterminate()),
         }
     }
@@ -271,7 +272,7 @@ impl Branch for RemoteBranch {
             return Ok(());
         }
         let prepared = self.end(Request::Prepare(Cow::Borrowed(name))).await;
-        // Whatever has ended the conversation, the branch may be prepared, and only this kind says so.
+        // Whatever broke the stream, the branch may be prepared. Only `SiteUnavailable` conveys that to the caller.
         prepared.unwrap_or_else(|lost| Err(Error::new(ErrorKind::SiteUnavailable, lost.message().to_owned())))
     }
 

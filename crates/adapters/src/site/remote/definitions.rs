@@ -1,7 +1,8 @@
-//! Tables' definitions by numbers, at both sides.
+//! Identifies table definitions by number, so that a client sends each one only once.
 //!
-//! Invariants: a number means one definition for ever, whoever has drawn it. The server keeps twice as many as a client uses; a number that it does
-//! not know, because its process is another, is an error, and never another table.
+//! Invariants: a number identifies the same definition forever, regardless of which client generated it. The server
+//! caches twice as many definitions as a client uses. An unknown number, for example after a restart, is an error and
+//! never resolves to another table.
 
 use super::peer::Peer;
 use super::wire::{At, Definition};
@@ -13,29 +14,29 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Definitions that a client has numbers for at most. With one more it begins anew.
+/// The maximum number of definitions that a client has numbered. The client clears its map when it is full.
 const MOST: usize = 4096;
 
-/// A number that nobody else draws: behind it are keys of the standard library's, which are random.
+/// Generates a random, practically unique number from the random keys of `RandomState`.
 pub(super) fn draw() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
-/// The numbers under which a node is told of tables, by where their definitions lie.
+/// The client's numbered definitions for one node, keyed by the address of the `Table`.
 #[derive(Default)]
 pub(super) struct Numbers(RwLock<HashMap<usize, Arc<Known>>>);
 
-/// A definition with its number.
+/// A table definition and its number.
 pub(super) struct Known {
-    /// Kept, so that no other definition comes to lie in its place.
+    /// Holding the definition prevents another one from being allocated at the same address.
     table: Arc<Table>,
     number: u64,
-    /// The node has it.
+    /// True if the node has received the definition.
     told: AtomicBool,
 }
 
 impl Numbers {
-    /// What is known of a table.
+    /// Returns the numbered definition of a table, assigning a number on first use.
     pub(super) fn of(&self, table: &Arc<Table>) -> Arc<Known> {
         let place = Arc::as_ptr(table).addr();
         if let Some(known) = self.0.read().get(&place) {
@@ -49,26 +50,26 @@ impl Numbers {
         all.entry(place).or_insert_with(new).clone()
     }
 
-    /// The node's process is another, and knows nothing.
+    /// Marks all definitions as not sent, because the node's process may have restarted.
     pub(super) fn forget(&self) {
         self.0.read().values().for_each(|known| known.told.store(false, Ordering::Relaxed));
     }
 }
 
 impl Known {
-    /// A copy of the table, with the definition if the node needs it.
+    /// Returns the wire reference to a replica. It includes the definition unless the node already has it.
     pub(super) fn at(&self, replica: &Replica, node: &Peer) -> At {
         let told = self.told.load(Ordering::Relaxed);
         let definition = match told {
             true => Definition::None,
-            // A group's members may be servers, which need to know what is adopted, and what a fragment confines.
+            // A group's members may be external databases, which need the adopted tables and the fragment bounds.
             false if node.is_for_groups() => Definition::Stored(Box::new((*self.table).clone())),
             false => Definition::new(&self.table, node.understands()),
         };
         At { site: replica.site, fragment: replica.fragment, table: self.number, definition }
     }
 
-    /// The node has answered a request with it.
+    /// Records that the node has responded to a request that used this definition.
     pub(super) fn mark_sent(&self) {
         if !self.told.load(Ordering::Relaxed) {
             self.told.store(true, Ordering::Relaxed);
@@ -76,15 +77,15 @@ impl Known {
     }
 }
 
-/// What a node says that does not know a table's number.
+/// The error message for an unknown table number. Clients on other nodes compare it, so it must not change.
 const UNTOLD: &str = "the node was started anew";
 
-/// Whether a request has done nothing, as its table's definition has to go along.
+/// Returns true if a request had no effect and must be repeated with the table's definition.
 pub(super) fn is_untold(error: &Error) -> bool {
     error.kind() == ErrorKind::SiteUnavailable && error.message() == UNTOLD
 }
 
-/// The definitions that a server was told, the newest ones.
+/// The server's cache of the most recently received definitions.
 #[derive(Default)]
 pub(super) struct Definitions(RwLock<Told>);
 
@@ -96,10 +97,12 @@ struct Told {
 }
 
 impl Definitions {
-    /// The copy that a client means. Who means the same definition gets the same pointer, by which the engine knows its layout.
+    /// Resolves a client's reference to a replica. The same number always gives the same `Arc`, which the engine uses
+    /// to find its cached codec.
     ///
     /// # Errors
-    /// `SiteUnavailable`: the client takes this process for the one before.
+    /// `SiteUnavailable` if the number is unknown, for example because the client sent the definition to an earlier
+    /// process.
     pub(super) fn replica(&self, at: At) -> Result<Replica> {
         let known = self.0.read().tables.get(&at.table).cloned();
         let table = match (known, at.definition.table()) {
@@ -114,7 +117,7 @@ impl Definitions {
 
     fn learn(&self, number: u64, table: Table) -> Arc<Table> {
         let told = &mut *self.0.write();
-        // Of several who bring it, one was the first.
+        // Another request may have added the definition first.
         if let Some(known) = told.tables.get(&number) {
             return known.clone();
         }

@@ -1,23 +1,25 @@
-//! Frames in messages: small ones share a message, large ones take several.
+//! Packs frames into transport messages. Small frames share a message, and large ones span several.
 //!
-//! What a side of a conversation says is one stream of bytes, cut into messages wherever it suits the network: frames of a length (`u32`, little
-//! endian) and as many bytes. So a call of any size is taken as a whole, or not at all.
+//! Each direction of an RPC stream is one byte stream that may be split into messages at any point. A frame is a
+//! little-endian `u32` length followed by that many bytes. A request of any size is therefore received completely or
+//! not at all.
 
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::transport::MAX_MESSAGE;
 use bytes::{Buf as _, Bytes, BytesMut};
 use std::collections::VecDeque;
 
-/// Bytes of a message at most: so much that what each message costs is forgotten, and so little that others are not held up for long.
+/// The maximum size of a message in bytes. It is large enough to amortize per-message overhead, and small enough not to
+/// delay other streams.
 const MESSAGE: usize = 1 << 20;
 const _: () = assert!(MESSAGE <= MAX_MESSAGE);
 
-/// Bytes of a frame at most: what a transaction of the embedded engine may write, and what goes with it.
+/// The maximum size of a frame in bytes: the write limit of an embedded transaction, plus overhead.
 const MAX_FRAME: usize = 1 << 30;
 
 const HEAD: usize = size_of::<u32>();
 
-/// Frames that wait to be sent.
+/// Frames waiting to be sent.
 #[derive(Default)]
 pub(super) struct Outbox {
     written: Vec<u8>,
@@ -25,10 +27,10 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    /// Adds a frame. If that fails, there is none.
+    /// Appends a frame. If this fails, nothing is appended.
     ///
     /// # Errors
-    /// Those of writing; `ProgramLimit` for one that is too large.
+    /// The error of `write`, or `ProgramLimit` if the frame is too large.
     pub(super) fn frame(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
         let start = self.written.len();
         self.written.extend_from_slice(&[0; HEAD]);
@@ -48,14 +50,14 @@ impl Outbox {
         }
     }
 
-    /// Takes over the frames of another, behind its own.
+    /// Appends the frames of another outbox.
     pub(super) fn append(&mut self, mut other: Outbox) {
         self.cut();
         other.cut();
         self.cut.append(&mut other.cut);
     }
 
-    /// The next message. It stays until it is [`Outbox::sent`], so whoever sends it may be stopped.
+    /// Returns the next message. It stays queued until [`Outbox::sent`] is called, so sending can safely be cancelled.
     pub(super) fn message(&mut self) -> Option<Bytes> {
         if self.cut.is_empty() {
             self.cut();
@@ -63,7 +65,7 @@ impl Outbox {
         self.cut.front().cloned()
     }
 
-    /// Makes messages of what is written.
+    /// Splits the buffered frames into messages.
     fn cut(&mut self) {
         let mut all = Bytes::from(std::mem::take(&mut self.written));
         while all.len() > MESSAGE {
@@ -74,24 +76,24 @@ impl Outbox {
         }
     }
 
-    /// The message has been sent.
+    /// Removes the first message after it has been sent.
     pub(super) fn sent(&mut self) {
         self.cut.pop_front();
     }
 }
 
-/// Puts frames together again.
+/// Reassembles frames from messages.
 #[derive(Default)]
 pub(super) struct Inbox {
-    /// A frame that has come in part.
+    /// The part of a frame received so far.
     begun: BytesMut,
 }
 
 impl Inbox {
-    /// Takes the next frame out of a message; `None`: the message is used up.
+    /// Takes the next frame from a message. Returns `None` once the message is exhausted.
     ///
     /// # Errors
-    /// `ProgramLimit` for one that is too large.
+    /// `ProgramLimit` if the frame is too large.
     pub(super) fn frame(&mut self, message: &mut Bytes) -> Result<Option<Bytes>> {
         if self.begun.is_empty()
             && let Some(length) = length(message)?
@@ -114,7 +116,7 @@ impl Inbox {
     }
 }
 
-/// The length of the frame that begins here, if that much is there.
+/// Returns the length of the frame at the start of `bytes`, or `None` if its header is incomplete.
 fn length(bytes: &[u8]) -> Result<Option<usize>> {
     let Some(head) = bytes.first_chunk::<HEAD>() else { return Ok(None) };
     let length = u32::from_le_bytes(*head) as usize;
@@ -122,8 +124,8 @@ fn length(bytes: &[u8]) -> Result<Option<usize>> {
 }
 
 fn too_large(length: usize) -> Error {
-    Error::new(ErrorKind::ProgramLimit, format!("{length} bytes are too many for one call to another node"))
-        .hint("Write or read fewer rows in a statement.")
+    Error::new(ErrorKind::ProgramLimit, format!("message of {length} bytes is too large to send between nodes"))
+        .hint("Write or read fewer rows in one statement.")
 }
 
 #[cfg(test)]
@@ -137,7 +139,7 @@ mod tests {
                 to.extend_from_slice(frame);
                 Ok(())
             })
-            .expect("it is small enough");
+            .expect("the frame is within the size limit");
         }
         out
     }
@@ -173,7 +175,7 @@ mod tests {
     #[test]
     fn wherever_they_are_cut() -> Result<()> {
         let sent = [vec![1, 2, 3], vec![], vec![4], vec![5; 9], vec![]];
-        let [whole] = &messages(outbox(&sent))[..] else { panic!("one message") };
+        let [whole] = &messages(outbox(&sent))[..] else { panic!("expected one message") };
         for size in 1..=whole.len() {
             assert_eq!(frames(whole.chunks(size).map(Bytes::copy_from_slice))?, sent, "pieces of {size} bytes");
         }
@@ -189,6 +191,6 @@ mod tests {
         });
         assert!(failed.is_err());
         assert_eq!(messages(out), [vec![1, 0, 0, 0, 1]]);
-        assert!(frames([Bytes::from_static(&[0xff; 5])]).is_err(), "nobody sends so much");
+        assert!(frames([Bytes::from_static(&[0xff; 5])]).is_err(), "the frame length exceeds the limit");
     }
 }

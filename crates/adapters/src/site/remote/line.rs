@@ -1,10 +1,13 @@
-//! The client's end of a conversation: numbered requests from several tasks at once, and answers in whatever order.
+//! The client side of an RPC stream. Several tasks can send numbered requests concurrently, and responses may arrive in
+//! any order.
 //!
-//! No task serves a line. Whoever waits for an answer moves the whole line on when polled: begins the conversation, sends what was said, reads what has
-//! come and puts it where those will find it who wait for it. What needs no answer is written down, and goes along with the next request in one message.
+//! A stream has no task of its own. Any caller that waits for a response drives the whole stream when it is polled: it
+//! opens the stream, sends queued commands, and routes received frames to their callers. Commands that need no response
+//! are buffered and sent in one message with the next request.
 //!
-//! Invariants: what is said arrives in the order in which it was said. Nobody holds anything that others need while not being polled: what is under way
-//! lies in the line itself, and wakes everybody who waits, so one who has stopped halfway keeps nobody waiting.
+//! Invariants: commands arrive in the order in which they were queued. A caller that is not being polled holds nothing
+//! that others need. All pending I/O is stored in the stream and wakes every waiting caller, so a stalled caller blocks
+//! no other.
 
 use super::frames::{Inbox, Outbox};
 use super::peer::Peer;
@@ -22,12 +25,12 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
-/// A conversation with a node.
+/// A multiplexed RPC stream to a node.
 pub(super) struct Line {
     peer: Arc<Peer>,
     state: Mutex<State>,
     waiting: Arc<Everybody>,
-    /// Wakes them.
+    /// Wakes all waiting callers.
     waker: Waker,
 }
 
@@ -36,43 +39,43 @@ struct State {
     way: Way,
     /// The number of the next request.
     next: u64,
-    /// What has come for whoever waits for it, by the requests' numbers.
+    /// The frames received for each pending request, by request number.
     answers: HashMap<u64, VecDeque<Bytes>>,
     greeting: Option<Greeting>,
     blocked: Vec<u64>,
 }
 
 enum Way {
-    /// The node has not heard of it.
+    /// Nothing has been sent to the node.
     New,
-    /// It is on its way there, with the first message.
+    /// The stream is being opened with its first message.
     Begins(BoxFuture<'static, Result<Conversation>>),
     Open(Open),
-    /// Why nothing more can be said.
+    /// The stream is closed, for the given reason.
     Over(Error),
 }
 
 struct Open {
     conversation: Conversation,
     inbox: Inbox,
-    /// A message that waits until there is room for it.
+    /// A send that is waiting for buffer space.
     sending: Option<BoxFuture<'static, Result<()>>>,
 }
 
-/// What was answered.
+/// The response to a request.
 pub(super) struct Answer<T> {
     /// The request's number.
     pub(super) number: u64,
-    /// What the branch had done by then.
+    /// The state of the branch at the time of the response.
     pub(super) standing: Standing,
     pub(super) outcome: Result<T>,
 }
 
 impl Line {
-    /// A line on which nothing was said yet: the node hears of it with the first request.
+    /// Creates a stream. It is opened when the first request is sent.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the opening frame cannot be encoded.
     pub(super) fn new(peer: Arc<Peer>, site: SiteId, options: BranchOptions) -> Result<Arc<Line>> {
         let mut out = Outbox::default();
         out.frame(|to| {
@@ -94,7 +97,8 @@ impl Line {
         Ok(line)
     }
 
-    /// Says something that needs no answer: it goes ahead of the next request, whose number is returned. Once the line is over, nobody hears it.
+    /// Queues a command that has no response, and returns the number of the next request. The command is discarded if
+    /// the stream is closed.
     pub(super) fn say(&self, command: &Command<'_>) -> u64 {
         let mut state = self.state.lock();
         if !matches!(state.way, Way::Over(_))
@@ -105,10 +109,10 @@ impl Line {
         state.next
     }
 
-    /// The answer to a request.
+    /// Sends a request and waits for its response.
     ///
     /// # Errors
-    /// Why the line is over; what has become of the request is not known then.
+    /// The reason why the stream was closed. The outcome of the request is then unknown.
     pub(super) async fn ask<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<Answer<T>> {
         let mut asked = Asked { line: self, number: self.put(request)?, is_answered: false };
         let answer = self.answer(asked.number).await?;
@@ -118,10 +122,10 @@ impl Line {
         Ok(Answer { number: asked.number, standing, outcome: wire::read(&mut bytes)? })
     }
 
-    /// Puts a request among what is said, and gives its number. It is sent as soon as somebody waits for anything.
+    /// Queues a request and returns its number. It is sent as soon as any caller waits for a response.
     ///
     /// # Errors
-    /// Why the line is over; those of writing.
+    /// The reason why the stream was closed, or an encoding error.
     pub(super) fn put(&self, request: Request<'_>) -> Result<u64> {
         let mut state = self.state.lock();
         if let Way::Over(why) = &state.way {
@@ -134,10 +138,10 @@ impl Line {
         Ok(number)
     }
 
-    /// The next that the server says to a request.
+    /// Waits for the next response frame of a request.
     ///
     /// # Errors
-    /// Why the line is over.
+    /// The reason why the stream was closed.
     pub(super) async fn answer(&self, number: u64) -> Result<Bytes> {
         poll_fn(|context| {
             let state = &mut *self.state.lock();
@@ -151,29 +155,30 @@ impl Line {
         .await
     }
 
-    /// Nobody waits for what the server says to a request any more.
+    /// Stops waiting for a request, and cancels it if it has not completed.
     pub(super) fn leave(&self, number: u64, is_answered: bool) {
         let state = &mut *self.state.lock();
         state.answers.remove(&number);
-        // Of whom it has waited for, nobody may hear more until somebody waits again.
+        // The reported blockers would not be updated until a caller waits again.
         state.blocked.clear();
         if is_answered || matches!(state.way, Way::Over(_)) {
             return;
         }
-        // So little can be written.
+        // Encoding a frame this small cannot fail.
         let _ = state.out.frame(|to| wire::write(&Command::Cancel(number), to));
-        // At once, if that goes without waiting: others may wait for what is given up.
+        // Try to send the cancellation now, because other transactions may be waiting for this request's locks.
         if !matches!(state.way, Way::New) {
             self.advance(state);
         }
     }
 
-    /// Ends the conversation. The server rolls back what is not prepared or committed.
+    /// Closes the stream. The server rolls the branch back unless it is prepared or committed.
     pub(super) fn close(&self, why: Error) {
         self.end(&mut self.state.lock(), why);
     }
 
-    /// The same for a branch that has locks: they are given back when the server ends the conversation too.
+    /// Closes the stream of a branch that holds locks. The rollback is tracked until the server closes its side, which
+    /// means that the locks are released.
     pub(super) fn close_with_locks(&self, why: Error) {
         let mut state = self.state.lock();
         if matches!(state.way, Way::Over(_)) {
@@ -186,7 +191,7 @@ impl Line {
         self.waiting.wake_by_ref();
     }
 
-    /// Why nothing more can be said, if so.
+    /// Returns the reason if the stream is closed.
     pub(super) fn over(&self) -> Option<Error> {
         match &self.state.lock().way {
             Way::Over(why) => Some(why.clone()),
@@ -194,7 +199,7 @@ impl Line {
         }
     }
 
-    /// Whether more can be said, as far as is known by now: its end is read only when somebody looks.
+    /// Returns true unless the stream is closed. Polls it first, because a close by the server is noticed only then.
     pub(super) fn goes_on(&self) -> bool {
         let state = &mut *self.state.lock();
         if matches!(state.way, Way::Open(_)) {
@@ -203,17 +208,17 @@ impl Line {
         !matches!(state.way, Way::Over(_))
     }
 
-    /// Whether nothing was asked yet.
+    /// Returns true if no request has been queued yet.
     pub(super) fn is_new(&self) -> bool {
         self.state.lock().next == wire::NOTE + 1
     }
 
-    /// What the server has said of itself.
+    /// Returns the server's greeting, if it has arrived.
     pub(super) fn greeting(&self) -> Option<Greeting> {
         self.state.lock().greeting
     }
 
-    /// The owners of locks for which the branch waits, as last heard.
+    /// Returns the lock owners that the branch is waiting for, as last reported.
     pub(super) fn blocked(&self) -> Vec<u64> {
         self.state.lock().blocked.clone()
     }
@@ -225,7 +230,7 @@ impl Line {
         }
     }
 
-    /// Does all that can be done without waiting.
+    /// Makes as much progress as possible without blocking.
     fn advance(&self, state: &mut State) {
         let context = &mut Context::from_waker(&self.waker);
         if matches!(state.way, Way::New)
@@ -252,20 +257,21 @@ impl Line {
         }
     }
 
-    /// Sends what was said and reads what has come, as far as that goes.
+    /// Sends queued commands and reads received frames without blocking.
     fn exchange(&self, state: &mut State, context: &mut Context<'_>) -> Result<()> {
         let State { out, way: Way::Open(open), answers, greeting, blocked, .. } = state else { return Ok(()) };
         open.send(out, context);
         while let Poll::Ready(next) = open.conversation.incoming.poll_next(context) {
-            let mut message = next.unwrap_or_else(|| Err(self.peer.unavailable("it has ended the transaction")))?;
+            let mut message =
+                next.unwrap_or_else(|| Err(self.peer.unavailable("the node closed the transaction's stream")))?;
             while let Some(frame) = open.inbox.frame(&mut message)? {
                 let mut rest = &frame[..];
                 let number: u64 = wire::read(&mut rest)?;
                 if number != wire::NOTE {
-                    // Who has given up has no place for it any more.
+                    // Discard the responses to cancelled requests.
                     let Some(place) = answers.get_mut(&number) else { continue };
                     if place.len() > WINDOW as usize {
-                        return Err(wire::damaged(&"more batches than were allowed"));
+                        return Err(wire::damaged(&"more batches than the flow control window allows"));
                     }
                     place.push_back(frame.slice(frame.len() - rest.len()..));
                     continue;
@@ -284,9 +290,9 @@ impl Line {
 }
 
 impl State {
-    /// What has come for a request, or why nothing will.
+    /// Takes the next frame for a request, or returns the reason why none will arrive.
     fn answer(&mut self, number: u64) -> Option<Result<Bytes>> {
-        // What was read before the end still counts.
+        // Frames received before the stream was closed are still delivered.
         let answer = self.answers.get_mut(&number).and_then(VecDeque::pop_front);
         match (answer, &self.way) {
             (Some(answer), _) => Some(Ok(answer)),
@@ -297,7 +303,7 @@ impl State {
 }
 
 impl Open {
-    /// Sends as much as there is room for. If it cannot be sent, the reason comes in.
+    /// Sends as many messages as there is room for. The cause of a send failure arrives on the incoming side.
     fn send(&mut self, out: &mut Outbox, context: &mut Context<'_>) {
         loop {
             let sent = match &mut self.sending {
@@ -324,7 +330,7 @@ impl Open {
     }
 }
 
-/// Those who wait for something on a line.
+/// The wakers of all callers that are waiting on a stream.
 #[derive(Default)]
 struct Everybody(Mutex<Vec<Waker>>);
 
@@ -348,7 +354,7 @@ impl Wake for Everybody {
     }
 }
 
-/// A request for whose answer somebody waits.
+/// Guard for a pending request. Dropping it cancels the request unless it has completed.
 struct Asked<'a> {
     line: &'a Line,
     number: u64,

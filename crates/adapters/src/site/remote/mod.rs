@@ -1,21 +1,22 @@
-//! The embedded sites of another node, and the replica groups that it drives.
+//! Access to the embedded sites of another node and to the replica groups that it runs.
 //!
-//! | module | what it knows |
+//! | module | responsibility |
 //! |---|---|
-//! | `wire`, `frames` | what nodes say to each other, and how it is put into messages |
-//! | `definitions` | tables' definitions by numbers, at both sides |
-//! | `peer` | the way to a node, and whether it is there |
-//! | `runs` | whose requests are refused, as their nodes were lost |
-//! | `line`, `branch`, `scan` | a branch, as a conversation: the client's end |
-//! | `server` | the other end |
+//! | `wire`, `frames` | the protocol between nodes, and its framing |
+//! | `definitions` | numbering of table definitions, on the client and the server |
+//! | `peer` | the connection to a node, and failure detection |
+//! | `runs` | the node incarnations whose requests are rejected |
+//! | `line`, `branch`, `scan` | the client side of a branch's RPC stream |
+//! | `server` | the server side |
 //!
-//! What a call costs: a statement by key, a lock, a write and a commit are one round trip each. Beginning, savepoints and rollbacks are none, as they
-//! go along with the next request, or as the end of the conversation. Committed rows that are read by themselves go together
-//! on a line that all of them share.
+//! A read by key, a lock, a write and a commit each take one round trip. Beginning a branch, savepoints and rollbacks
+//! take none: they are sent with the next request or implied by closing the stream. Point reads of committed rows
+//! outside a transaction are batched on a shared stream.
 //!
-//! Invariants: whatever is said to a node carries the coordinator's epoch, and a node that has admitted a newer one refuses it with
-//! `CoordinatorChanged`. A conversation that breaks off takes its branch along, unless that is prepared; what became of a commit is then asked, and
-//! is unknown only if the node's process is gone or cannot be reached for long.
+//! Invariants: every request carries the coordinator's epoch, and a node that has admitted a newer epoch rejects it
+//! with `CoordinatorChanged`. If a stream breaks, its branch is rolled back unless it is prepared. The client then
+//! queries the outcome of any commit in progress. The outcome is unknown only if the node's process has ended or stays
+//! unreachable.
 
 use self::branch::RemoteBranch;
 use self::definitions::Known;
@@ -58,27 +59,28 @@ pub use peer::Pace;
 pub use runs::Runs;
 pub use server::{Host, SiteServer};
 
-/// How long a line is used for what is about no branch. One that was begun by way of a third node stays there, also when the node is reached directly again.
+/// How long the shared stream is used before it is replaced. A stream that was opened through a third node keeps that
+/// route even after the node is directly reachable again.
 const RENEWED: Duration = Duration::from_secs(10);
 
-/// How long to wait before a node is asked once more what has become of a commit.
+/// The interval between attempts to query the outcome of a commit.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// In whose name a node's sites are used.
+/// The identity under which another node's sites are used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller {
     /// The coordinator's epoch.
     pub epoch: u64,
-    /// The number of the caller's run, by which it is [refused](SiteServer::learn) when it was lost.
+    /// The caller's incarnation number. Its requests are [rejected](SiteServer::learn) once that incarnation has ended.
     pub run: u32,
 }
 
-/// What is reached at another node.
+/// The participant to access on another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
-    /// Its embedded sites, which are this participant.
+    /// The node's embedded sites, which together form this participant.
     Sites(ParticipantId),
-    /// A replica group, which is a participant of its own.
+    /// A replica group, which is a separate participant.
     Group(SiteId),
 }
 
@@ -88,22 +90,22 @@ impl From<ParticipantId> for Target {
     }
 }
 
-/// One participant at another node.
+/// A client for one participant on another node.
 pub struct RemoteNode {
     participant: ParticipantId,
     peer: Arc<Peer>,
-    /// The line for what is about no branch, and since when it is used.
+    /// The shared stream of each event loop, for requests that belong to no branch.
     beside: Nearby<Mutex<Common>>,
     reads: Batcher<Read, Result<Option<Row>>>,
     statistics: Statistics,
-    /// Numbers of commits.
+    /// Generates commit ids.
     commits: Clock,
 }
 
-/// A line that is used by whoever needs one, and since when.
+/// A shared stream and the time at which it was created.
 type Common = Option<(Instant, Arc<Line>)>;
 
-/// A committed row that somebody wants.
+/// A request to read one committed row.
 #[derive(Clone)]
 struct Read {
     at: At,
@@ -113,11 +115,13 @@ struct Read {
 }
 
 impl RemoteNode {
-    /// The sites of the node that listens where `address` says, used in this name. The node is told of the epoch, and of the `runs` that are over, at
-    /// once and when they change, and watched for as long as this is there. `has_left` says whether it is to be expected that nobody answers.
+    /// Creates a client for the node whose address `address` returns.
+    ///
+    /// The node is sent the caller's epoch and the ended incarnations in `runs`, immediately and on every change. It is
+    /// probed for as long as the client exists. `has_left` returns true if the node is expected to be unreachable.
     ///
     /// # Panics
-    /// Outside of a Tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     pub fn new(
         transport: Arc<dyn Transport>,
         address: impl Fn() -> Option<String> + Send + Sync + 'static,
@@ -142,12 +146,12 @@ impl RemoteNode {
         })
     }
 
-    /// One of the node's sites.
+    /// Returns one of the node's sites.
     pub fn site(self: &Arc<Self>, id: SiteId) -> Arc<dyn Site> {
         Arc::new(RemoteSite { node: self.clone(), id })
     }
 
-    /// Asks for something that is about no branch.
+    /// Sends a request that belongs to no branch.
     async fn ask<T: DeserializeOwned>(&self, question: Question<'_>) -> Result<T> {
         self.peer.check()?;
         self.line()?.ask(Request::Beside(question)).await?.outcome
@@ -166,10 +170,10 @@ impl RemoteNode {
         }
     }
 
-    /// Takes note of what an answer says of a definition that was sent or not.
+    /// Records whether the node has a table's definition, based on the outcome of a request.
     fn heard_of<T>(&self, table: &Known, outcome: &Result<T>) {
         match outcome {
-            // It knows none, as it is another process, or has not understood what was said.
+            // The node may have restarted or failed to parse the request, so send all definitions again.
             Err(error) if matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::ProtocolViolation) => {
                 self.peer.numbers.forget()
             }
@@ -177,7 +181,8 @@ impl RemoteNode {
         }
     }
 
-    /// What has become of a commit whose answer was lost, if the process that was asked for it still tells.
+    /// Queries the outcome of a commit whose response was lost. Only the process that received the commit can report
+    /// it.
     async fn outcome(&self, run: Option<u64>, commit: u64) -> Outcome {
         let Some(run) = run else { return Outcome::Forgotten };
         let asking = async {
@@ -200,7 +205,7 @@ impl RemoteNode {
             Err(error) => vec![Err(error); tables.len()],
         };
         tables.iter().zip(&rows).for_each(|(table, row)| self.heard_of(table, row));
-        rows.resize_with(tables.len(), || Err(wire::damaged(&"a row is missing")));
+        rows.resize_with(tables.len(), || Err(wire::damaged(&"response has too few rows")));
         rows
     }
 }
@@ -253,7 +258,7 @@ impl Site for RemoteSite {
         true
     }
 
-    /// The node has the same engine as whoever asks, which takes the query as it is.
+    /// Returns the query as SQL for display only. The node runs the same executor and receives the query itself.
     fn statement(&self, query: &SiteQuery) -> Result<String> {
         in_words(query)
     }
@@ -274,13 +279,13 @@ impl Site for RemoteSite {
         let known = self.node.statistics.of(fragment, |runtime| {
             let (node, site) = (self.node.clone(), self.id);
             runtime.spawn(async move {
-                // Whoever wants to know asks again.
+                // Ignore errors. A later call retries.
                 if let Ok(found) = node.ask::<FragmentStatistics>(Question::Statistics(site, fragment)).await {
                     node.statistics.learn(fragment, found.rows, found.bytes);
                 }
             });
         });
-        // What was written since is not known, so nothing is said to be the same.
+        // Later writes are not known here, so the modification count must differ on every call.
         FragmentStatistics { modifications: self.node.peer.clock.now().0, ..known }
     }
 
@@ -302,11 +307,11 @@ impl Site for RemoteSite {
         self.node.ask(Question::Finish(self.id, Cow::Borrowed(name), commit)).await
     }
 
-    /// Tells the node what this one knows of runs. One that is down hears it before anybody uses it again.
+    /// Sends the node the current set of ended incarnations. A node that is down receives it before it is used again.
     async fn refuse(&self, _: Lost) -> Result<()> {
         self.node.peer.check()?;
         let peer = self.node.peer.clone();
-        // Goes on when nobody waits any more, so that a node that does not answer is taken for down.
+        // Use a separate task, so that an unresponsive node is marked as down even if the caller is cancelled.
         let _ = tokio::spawn(async move { peer.look_after().await }).await;
         self.node.peer.check()
     }

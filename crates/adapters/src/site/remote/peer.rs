@@ -1,8 +1,8 @@
-//! The way to a node, and whether it is there.
+//! The connection to another node, and detection of its failure.
 //!
-//! Invariant: while a node is down, nobody waits for it: every call fails at once with what was found, until a task in the background has reached it
-//! again. That task asks the node now and then in any case, and ends the conversations with one that does not answer; so nobody waits for long
-//! for a node that stands still, and nobody counts the time of each call.
+//! Invariant: no request waits for a node that is known to be down. Calls fail immediately with the recorded error
+//! until a background task reaches the node again. That task also probes the node periodically and closes its streams
+//! if it does not respond. This bounds the wait for a hung node without a timeout on each call.
 
 use super::definitions::Numbers;
 use super::line::Line;
@@ -21,18 +21,18 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// How soon a node that is down is asked again.
+/// The probe interval while a node is down.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// How long a node may take to say that it is there. One that is cut off says nothing, and those who wait for it hold others up.
+/// The timeout of a probe. A partitioned node never responds, and transactions that wait for it block others.
 const ANSWER: Duration = Duration::from_millis(1500);
 
-/// How a node is watched.
+/// The timing of requests that monitor a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pace {
-    /// How often a node is asked whether it is there, while nothing is known against it.
+    /// The probe interval while the node is up.
     pub every: Duration,
-    /// For how long it is asked what has become of a commit whose answer was lost.
+    /// How long to keep querying the outcome of a commit whose response was lost.
     pub patience: Duration,
 }
 
@@ -42,39 +42,39 @@ impl Default for Pace {
     }
 }
 
-/// Says where a node listens now, if that is known.
+/// Returns the node's current address, if it is known.
 pub(super) type Address = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
-/// Says whether it is no trouble that a node is gone: it has said goodbye, or this one has.
+/// Returns true if the node's absence is expected, because either it or this node has left the cluster.
 pub(super) type Farewell = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// A node, as conversations with it see it.
+/// The state of another node that all streams to it share.
 pub(super) struct Peer {
     transport: Arc<dyn Transport>,
-    /// Who answers there.
+    /// The service that handles the requests on that node.
     service: Service,
     address: Address,
     has_left: Farewell,
-    /// In whose name it is spoken to the node.
+    /// The identity sent with every request.
     pub(super) sender: Sender,
     pub(super) pace: Pace,
-    /// What this node knows of runs, for the other to know.
+    /// The known node incarnations, which each probe sends to the peer.
     runs: watch::Receiver<Runs>,
     pub(super) numbers: Numbers,
     pub(super) clock: Clock,
     pub(super) rollbacks: Rollbacks,
-    /// The process that was last heard of.
+    /// The id of the peer's process, as last reported.
     run: AtomicU64,
-    /// The version that it understands; 0: it was not asked yet.
+    /// The peer's protocol version, or 0 before the first probe has completed.
     version: watch::Sender<u16>,
-    /// How long the last question and its answer took, in microseconds; 0: there was none yet.
+    /// The round-trip time of the last probe in microseconds, or 0 if there was none.
     round_trip: AtomicU64,
     is_down: AtomicBool,
-    /// Why, while it is.
+    /// The error, while the node is down.
     down: Mutex<Option<Error>>,
-    /// Somebody has doubts.
+    /// Signalled to request an immediate probe.
     doubt: Arc<Notify>,
-    /// Conversations that may be under way; those that are not are sorted out as they become many.
+    /// The streams that may be open. Dropped ones are removed when the vector is full.
     lines: Mutex<Vec<Weak<Line>>>,
 }
 
@@ -112,7 +112,7 @@ impl Peer {
         peer
     }
 
-    /// Whether it is asked for replica groups, and not for its embedded sites.
+    /// Returns true if the requests are for replica groups, not for embedded sites.
     pub(super) fn is_for_groups(&self) -> bool {
         self.service == Service::Groups
     }
@@ -126,10 +126,10 @@ impl Peer {
         self.is_down.load(Ordering::Relaxed)
     }
 
-    /// Whether there is any use in calling the node.
+    /// Checks that the node is not known to be down.
     ///
     /// # Errors
-    /// Why it is down.
+    /// The error with which it was marked as down.
     pub(super) fn check(&self) -> Result<()> {
         if !self.is_down() {
             return Ok(());
@@ -137,51 +137,51 @@ impl Peer {
         self.down.lock().clone().map_or(Ok(()), Err)
     }
 
-    /// As [`Peer::check`], once it is known what the node understands: it is asked at once when this is made.
+    /// Like [`Peer::check`], but first waits for the initial probe, which determines the protocol version.
     pub(super) async fn met(&self) -> Result<()> {
         if self.understands() == 0 {
-            // The sender is here, so it does not fail.
+            // This cannot fail, because `self` owns the sender.
             let _ = self.version.subscribe().wait_for(|version| *version != 0).await;
         }
         self.check()
     }
 
-    /// The newest version of what is said that the node knows.
+    /// Returns the newest protocol version that the node supports.
     pub(super) fn understands(&self) -> u16 {
         *self.version.borrow()
     }
 
-    /// Begins a conversation.
+    /// Opens an RPC stream.
     ///
     /// # Errors
-    /// `SiteUnavailable`: nothing has reached the node.
+    /// `SiteUnavailable` if the stream could not be opened. The node has then received nothing.
     pub(super) async fn converse(&self, opening: Bytes) -> Result<Conversation> {
         self.check()?;
         let begun = self.transport.converse(&self.address()?, self.service, opening).await;
         begun.map_err(|failure| self.found(failure.error()))
     }
 
-    /// Has the node looked at now.
+    /// Requests an immediate probe.
     pub(super) fn look(&self) {
         self.doubt.notify_one();
     }
 
-    /// An error that says what is wrong with the node.
+    /// Returns a `SiteUnavailable` error for this node.
     pub(super) fn unavailable(&self, why: impl fmt::Display) -> Error {
         let name = (self.address)().unwrap_or_else(|| "an unknown address".to_owned());
         Error::new(ErrorKind::SiteUnavailable, format!("node at {name} is unavailable: {why}"))
     }
 
-    /// The node has said which process it is.
+    /// Records the id of the node's process, and resets cached state if it has changed.
     pub(super) fn greeted(&self, run: u64) {
         if self.run.swap(run, Ordering::Relaxed) != run {
             self.numbers.forget();
-            // It may be of another version.
+            // The new process may have a different protocol version.
             self.look();
         }
     }
 
-    /// Ends a line when the node is found to be down.
+    /// Registers a stream to be closed if the node is found to be down.
     pub(super) fn watch(&self, line: &Arc<Line>) {
         let mut lines = self.lines.lock();
         if lines.len() == lines.capacity() {
@@ -193,27 +193,27 @@ impl Peer {
     }
 
     fn address(&self) -> Result<String> {
-        (self.address)().ok_or_else(|| self.unavailable("it is not known where it listens"))
+        (self.address)().ok_or_else(|| self.unavailable("its address is unknown"))
     }
 
-    /// Notes that the node is down.
+    /// Marks the node as down.
     fn found(&self, error: Error) -> Error {
         let mut down = self.down.lock();
         if down.is_none() {
             if (self.has_left)() {
-                tracing::info!(%error, "a node has left; its sites are down");
+                tracing::info!(%error, "node has left; its sites are unavailable");
             } else {
-                tracing::warn!(%error, "a node's sites are down");
+                tracing::warn!(%error, "sites of a node are unavailable");
             }
             self.look();
         }
-        // What hinders it may have changed; show the newest.
+        // The cause may have changed, so report the latest error.
         *down = Some(error.clone());
         self.is_down.store(true, Ordering::Relaxed);
         error
     }
 
-    /// Asks the node whether it is there, which tells it the epoch as well, and whose requests it is to refuse.
+    /// Probes the node. The probe also carries the epoch and the incarnations whose requests the node must reject.
     async fn ask(&self) -> Result<()> {
         let mut question = vec![];
         wire::write(&self.sender, &mut question)?;
@@ -226,7 +226,7 @@ impl Peer {
         self.round_trip.store(micros.max(1), Ordering::Relaxed);
         let mut answer = &answer[..];
         let run = wire::read(&mut answer)?;
-        // Nodes of the first version say no more.
+        // Nodes with the first protocol version do not send a version.
         self.understood(if answer.is_empty() { wire::FIRST } else { wire::read(&mut answer)? });
         self.greeted(run);
         Ok(())
@@ -236,20 +236,21 @@ impl Peer {
         self.version.send_if_modified(|known| std::mem::replace(known, version) != version);
     }
 
-    /// Asks the node, and draws the conclusions.
+    /// Probes the node and marks it as up or down.
     pub(super) async fn look_after(&self) {
         match self.ask().await {
             Ok(()) => {
                 let mut down = self.down.lock();
                 if down.take().is_some() {
-                    tracing::info!("a node's sites are back");
+                    tracing::info!("sites of a node are available again");
                 }
                 self.is_down.store(false, Ordering::Relaxed);
             }
             Err(error) => {
                 self.found(error.clone());
                 if self.understands() == 0 {
-                    // Those who wait are told why it is down. It is sent nothing before it has said more.
+                    // Wake the callers that wait for the version, so that they get the error. No request is sent until
+                    // a probe returns the real version.
                     self.understood(wire::FIRST);
                 }
                 let lines = std::mem::take(&mut *self.lines.lock());
@@ -259,7 +260,7 @@ impl Peer {
     }
 }
 
-/// Looks after a node for as long as somebody uses it.
+/// Probes a node periodically for as long as it is in use.
 async fn attend(peer: Weak<Peer>, doubt: Arc<Notify>, mut runs: watch::Receiver<Runs>) {
     loop {
         runs.mark_unchanged();

@@ -1,33 +1,33 @@
-//! Which runs of nodes are over.
+//! Tracks which node incarnations have ended.
 //!
-//! Runs have numbers, each greater than those of all that began before it. So the list of those that go on says it of all others up to the last one, and nobody has to
-//! remember who was ever lost.
+//! Incarnation numbers only increase. The highest number and the set of live incarnations therefore identify all ended
+//! ones, without a record of each.
 //!
-//! Invariant: a run that is over stays so, in whatever order one hears from others.
+//! Invariant: an ended incarnation stays ended, regardless of the order in which updates arrive.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What is known of runs.
+/// The live and ended node incarnations.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Runs {
-    /// Of later ones nothing is known.
+    /// The highest known incarnation number.
     last: u32,
     going_on: BTreeSet<u32>,
 }
 
 impl Runs {
-    /// Of all runs up to `last`, these go on.
+    /// Creates the state in which the given incarnations are live and all others up to `last` have ended.
     pub fn new(last: u32, going_on: impl IntoIterator<Item = u32>) -> Runs {
         Runs { last, going_on: going_on.into_iter().filter(|run| *run <= last).collect() }
     }
 
-    /// Whether a run is over for sure.
+    /// Returns true if an incarnation is known to have ended.
     pub(super) fn is_over(&self, run: u32) -> bool {
         run <= self.last && !self.going_on.contains(&run)
     }
 
-    /// What both know.
+    /// Merges two states.
     pub(super) fn with(&self, other: &Runs) -> Runs {
         let going_on = self.going_on.union(&other.going_on).copied();
         let going_on = going_on.filter(|run| !self.is_over(*run) && !other.is_over(*run)).collect();

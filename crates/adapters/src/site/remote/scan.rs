@@ -1,4 +1,4 @@
-//! The client's end of a scan, or of a query: batches as an Arrow stream, so many ahead of their use as the server was allowed.
+//! The client side of a scan or query. Batches arrive as an Arrow IPC stream, with credit-based flow control.
 
 use super::definitions::Known;
 use super::line::Line;
@@ -11,21 +11,21 @@ use atoll_ports::session::BatchStream;
 use futures::{StreamExt as _, stream};
 use std::sync::Arc;
 
-/// A scan under way. Dropping it stops the server.
+/// A running scan. Dropping it cancels it on the server.
 pub(super) struct Scan {
     line: Arc<Line>,
     /// The request's number.
     number: u64,
-    /// The definitions that the request has sent or named.
+    /// The table definitions that the request uses.
     tables: Vec<Arc<Known>>,
     decoder: StreamDecoder,
-    /// Batches used up since the server was told.
+    /// The number of batches consumed since credit was last sent to the server.
     used: u32,
     is_over: bool,
 }
 
 impl Scan {
-    /// What a request on this line has asked for.
+    /// Creates the scan for a request that is queued on the stream.
     pub(super) fn new(line: Arc<Line>, number: u64, tables: Vec<Arc<Known>>) -> Self {
         Scan { line, number, tables, decoder: StreamDecoder::new(), used: 0, is_over: false }
     }
@@ -51,7 +51,7 @@ impl Scan {
         self.used += 1;
         let mut portion = Buffer::from(answer.slice(answer.len() - rest.len()..));
         let batch = self.decoder.decode(&mut portion).map_err(|e| wire::damaged(&e))?;
-        batch.map(Some).ok_or_else(|| wire::damaged(&"a batch was cut off"))
+        batch.map(Some).ok_or_else(|| wire::damaged(&"truncated batch"))
     }
 }
 

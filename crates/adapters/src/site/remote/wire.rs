@@ -1,15 +1,17 @@
-//! What nodes say to each other about sites.
+//! The protocol for accessing another node's sites.
 //!
-//! A conversation is a transaction's branch: the client's first frame is an [`Opening`], all others are [`Command`]s, which the server takes in
-//! their order. Each request has a number, under which it is answered; answers come when they are there. What the server says of its own accord has
-//! the number 0 and is a [`Note`]. An answer is a `u64`, the request's number, and behind it what the request's documentation names, with the
-//! [`Standing`] of the branch. Everything is written by `postcard`, so what an enum's variants are is the format.
+//! An RPC stream carries one branch of a transaction. The client's first frame is an [`Opening`], and all others are
+//! [`Command`]s, which the server starts in order. Each request has a number. Responses are sent as they become ready,
+//! and consist of that number (`u64`), the branch's [`Standing`], and the result type that the request documents. An
+//! unsolicited message from the server has the number 0 and is a [`Note`]. Everything is encoded with `postcard`, so
+//! the order of enum variants is part of the format.
 //!
-//! Nodes of two versions work together while a cluster is upgraded one node at a time. So nothing that is here changes any more, nor what it is made of: what is new is another variant
-//! behind the others, or stands behind a message's end, where earlier versions do not look; it raises [`VERSION`], and a node is only sent what it
-//! [understands](super::peer::Peer::understands). Tables' definitions may grow: see [`Definition`].
+//! Nodes of different versions must interoperate during a rolling upgrade. The types here, and those that they contain,
+//! must therefore never change. Add new variants at the end of an enum, or new data after the end of a message, where
+//! earlier versions ignore it. Each addition increments [`VERSION`], and a node is sent only what its
+//! [version](super::peer::Peer::understands) supports. Table definitions may gain fields; see [`Definition`].
 //!
-//! Invariant: a table's definition goes to a node once; from then on it is meant by its number.
+//! Invariant: a table definition is sent to a node once and is referred to by its number afterwards.
 
 mod early;
 
@@ -20,79 +22,81 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The newest version of this format, and the first one that is understood.
+/// The current protocol version. [`FIRST`] is the oldest supported one.
 pub(super) const VERSION: u16 = 5;
 pub(super) const FIRST: u16 = 2;
 
-/// Batches of a scan that are sent before the first of them is used up.
+/// The flow control window: the number of a scan's batches that may be sent but not yet consumed.
 pub(super) const WINDOW: u32 = 4;
 
-/// The number of what the server says of its own accord.
+/// The request number of unsolicited messages from the server.
 pub(super) const NOTE: u64 = 0;
 
-/// What stands before everything else, so that it can be read whatever comes.
+/// The header that precedes every probe and stream, so that any version can read it.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Sender {
-    /// The oldest version that understands how this begins.
+    /// The oldest protocol version that can read the start of the message.
     pub(super) version: u16,
-    /// The epoch in whose name it does.
+    /// The coordinator's epoch.
     pub(super) epoch: u64,
-    /// The number of its run. Once it was lost, nothing is taken from it any more.
+    /// The sender's incarnation number. Its requests are rejected once that incarnation has ended.
     pub(super) run: u32,
 }
 
 impl Sender {
-    /// Whether what follows can be understood.
+    /// Checks that the sender's protocol version is supported.
     ///
     /// # Errors
-    /// `NotSupported`: only other versions do.
+    /// `NotSupported` if it is not.
     pub(super) fn check(self) -> Result<()> {
         if (FIRST..=VERSION).contains(&self.version) {
             return Ok(());
         }
-        let message =
-            format!("version {} of what nodes say of sites, where this one speaks {FIRST} to {VERSION}", self.version);
-        Err(Error::unsupported(message).hint("Upgrade the node of the older version."))
+        let message = format!(
+            "unsupported site protocol version {}: this node supports versions {FIRST} to {VERSION}",
+            self.version
+        );
+        Err(Error::unsupported(message).hint("Upgrade the node that has the older version."))
     }
 }
 
-/// In the place of a site's number, in a conversation that is about no branch.
+/// The site id of a shared stream, which has no branch.
 pub(super) const BESIDE: SiteId = SiteId(0);
 
-/// How a conversation begins, behind its [`Sender`].
+/// The start of a stream, after its [`Sender`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Opening {
-    /// A site of the participant's, or [`BESIDE`].
+    /// One of the participant's sites, or [`BESIDE`].
     pub(super) site: SiteId,
-    /// How the branch behaves.
+    /// The options of the branch.
     pub(super) options: BranchOptions,
 }
 
-/// What a client says in a conversation.
+/// A message from the client on a stream.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Command<'a> {
-    /// A new statement begins.
+    /// Starts a new statement.
     BeginStatement,
-    /// A savepoint, whose number is that of savepoints that there are.
+    /// Creates a savepoint. Savepoints are numbered consecutively from 0.
     Savepoint,
-    /// Back to the savepoint of this number, which stays.
+    /// Rolls back to the given savepoint and keeps it.
     RollbackTo(u64),
-    /// Nobody waits for the answer to a request any more: it need not be carried out.
+    /// Cancels a request. The server need not execute it.
     Cancel(u64),
-    /// So many batches of a scan were used up.
+    /// Grants a scan credit for the given number of consumed batches.
     More(u64, u32),
-    /// A request, with its number.
+    /// A request and its number.
     Ask(u64, Request<'a>),
 }
 
-/// What is asked; behind each, what `Ok` of its answer holds.
+/// A request on a stream. Each variant documents the `Ok` type of its response.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request<'a> {
     /// `()`
     TakeSnapshot,
     /// `Option<Row>`
     Get(At, Cow<'a, [Value]>),
-    /// [`Part`]s, each [`Part::Batch`] with a portion of an Arrow stream behind it.
+    /// A sequence of [`Part`]s. Each [`Part::Batch`] is followed by a piece of an Arrow IPC stream.
     Scan(At, ScanRequest),
     /// `Vec<LockedRow>`
     Lock(At, Cow<'a, [Vec<Value>]>, LockMode, LockWait),
@@ -114,21 +118,21 @@ pub(super) enum Request<'a> {
     Drift(At),
     /// `()`
     Clear(At),
-    /// `Timestamp`. The number is drawn for this commit, to ask for it later by [`Question::Outcome`].
+    /// `Timestamp`. The number identifies the commit for a later [`Question::Outcome`].
     Commit(u64),
     /// `()`
     Prepare(Cow<'a, PreparedName>),
-    /// What a [`Question`] is answered by.
+    /// The response that the [`Question`] documents.
     Beside(Question<'a>),
-    /// As [`Request::Scan`], without attention to the batches' size.
+    /// The same response as for [`Request::Scan`], but with batches of any size.
     Query(Box<SiteQuery<At>>),
-    /// `Option<u64>`. As of version 4.
+    /// `Option<u64>`. Since version 4.
     Version(At),
-    /// `()`. As of version 5.
+    /// `()`. Since version 5.
     ApplyOnce(At, Cow<'a, [RowChange]>, Cow<'a, str>),
 }
 
-/// What is about no branch of the conversation's; behind each, what `Ok` of its answer holds.
+/// A request that belongs to no branch. Each variant documents the `Ok` type of its response.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Question<'a> {
     /// `Vec<Result<Option<Row>>>`: committed rows, all in one snapshot.
@@ -141,20 +145,20 @@ pub(super) enum Question<'a> {
     Prepared(SiteId),
     /// `Finished`
     Finish(SiteId, Cow<'a, PreparedName>, bool),
-    /// [`Outcome`] of the commit of this number, which this process was asked for.
+    /// The [`Outcome`] of a commit that was sent to the given server process.
     Outcome { run: u64, commit: u64 },
 }
 
-/// A committed row that somebody wants.
+/// A request to read one committed row.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Wanted<'a> {
     pub(super) at: At,
     pub(super) key: Cow<'a, [Value]>,
-    /// What is not among them may come as NULL.
+    /// The required columns. The others may be returned as NULL.
     pub(super) columns: Columns,
 }
 
-/// Positions of columns: a bit for each of the first 63, and one for all others.
+/// A set of column positions, with one bit for each of the first 63 and one bit for all others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Columns(u64);
 
@@ -168,29 +172,29 @@ impl Columns {
     }
 }
 
-/// One copy of one fragment.
+/// A reference to one replica of a fragment.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct At {
     pub(super) site: SiteId,
     pub(super) fragment: FragmentId,
     /// The number of the table's definition.
     pub(super) table: u64,
-    /// The definition, unless the node has it.
+    /// The definition, unless the node already has it.
     pub(super) definition: Definition,
 }
 
-/// A table's definition, if there is one: without the list of fragments, of which a copy knows nothing.
+/// An optional table definition. It omits the list of fragments, which a replica does not need.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Definition {
     None,
-    /// For nodes of version 2, which read the fields of [`Table`] that there were then, and no others.
+    /// For nodes of version 2, which can read only the fields that [`Table`] had in that version.
     Early(#[serde(with = "early")] Box<Table>),
-    /// As catalogs are stored, so that nodes understand each other whose tables have more properties, or fewer.
+    /// In the catalog's storage format, which tolerates added and missing fields.
     Stored(#[serde(with = "stored")] Box<Table>),
 }
 
 impl Definition {
-    /// For a node that understands this version.
+    /// Creates the definition for a node with the given protocol version.
     pub(super) fn new(table: &Table, version: u16) -> Definition {
         let table = Box::new(Table { fragments: Default::default(), splitting: Default::default(), ..table.clone() });
         if version < 3 { Definition::Early(table) } else { Definition::Stored(table) }
@@ -204,7 +208,7 @@ impl Definition {
     }
 }
 
-/// JSON within a message.
+/// Serializes a table as a JSON string inside a message.
 mod stored {
     use super::Table;
     use serde::de::Error as _;
@@ -220,68 +224,68 @@ mod stored {
     }
 }
 
-/// What is behind the answers to a scan.
+/// The kind of a scan's response frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Part {
     Batch,
     End,
 }
 
-/// What a branch has done so far.
+/// The state of a branch, reported with each response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Standing {
-    /// As [`atoll_ports::site::Branch::has_writes`].
+    /// The value of [`atoll_ports::site::Branch::has_writes`].
     pub(super) writes: bool,
-    /// As [`atoll_ports::site::Branch::has_locks`].
+    /// The value of [`atoll_ports::site::Branch::has_locks`].
     pub(super) locks: bool,
 }
 
-/// What became of a commit whose answer was lost.
+/// The outcome of a commit whose response was lost.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Outcome {
-    /// It was made, or refused.
+    /// The commit succeeded or failed with this result.
     Ended(Result<atoll_model::Timestamp>),
-    /// It has not arrived, and will be refused if it does.
+    /// The commit has not arrived, and will be rejected if it does.
     Never,
-    /// That is not remembered any more.
+    /// The outcome is no longer recorded.
     Forgotten,
 }
 
-/// What a server says of its own accord.
+/// An unsolicited message from the server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Note {
-    /// Comes first.
+    /// Sent first, when the branch starts.
     Greeting(Greeting),
-    /// The owners of locks for which the branch waits.
+    /// The lock owners that the branch is waiting for.
     Blocked(Vec<u64>),
 }
 
-/// Whom the client speaks to.
+/// Identifies the server's process and the branch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Greeting {
-    /// Drawn when the server's process began: what only lives in its memory is known to those of the same number.
+    /// A random id generated at process start. The server's in-memory state is valid only while this id is unchanged.
     pub(super) run: u64,
-    /// The number under which the participant knows the owner of the branch's locks.
+    /// The id of the branch as a lock owner at the participant.
     pub(super) owner: u64,
 }
 
-/// Writes a value.
+/// Appends an encoded value.
 pub(super) fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<()> {
     *out = postcard::to_extend(value, std::mem::take(out))
-        .map_err(|e| Error::internal(format!("a message to another node: {e}")))?;
+        .map_err(|e| Error::internal(format!("could not encode message for another node: {e}")))?;
     Ok(())
 }
 
-/// Reads a value, and moves on to what is behind it.
+/// Decodes a value and advances `bytes` past it.
 pub(super) fn read<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T> {
     let (value, rest) = postcard::take_from_bytes(bytes).map_err(|e| damaged(&e))?;
     *bytes = rest;
     Ok(value)
 }
 
-/// A message that cannot be one.
+/// Returns the error for a malformed message.
 pub(super) fn damaged(why: &dyn std::fmt::Display) -> Error {
-    Error::new(ErrorKind::ProtocolViolation, format!("a message of another node cannot be read: {why}"))
+    Error::new(ErrorKind::ProtocolViolation, format!("invalid message from another node: {why}"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! One call as HTTP/2 has it: its path, its headers, and its body of envelopes. Both sides use what is here.
+//! The HTTP/2 form of a call: its path, headers and body of envelopes. Used by both the client and the server.
 
 use super::envelope::{Codec, Envelope, MAX_ENVELOPE};
 use super::identity;
@@ -14,7 +14,7 @@ use tonic::codec::{EncodeBody, SingleMessageCompressionOverride};
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// The two kinds of calls.
+/// The kind of a call: unary or streaming.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Call {
     Ask,
@@ -29,14 +29,14 @@ impl Call {
         }
     }
 
-    /// What a path asks for.
+    /// Parses a request path into its service and kind of call.
     pub fn of(path: &str) -> Option<(Service, Call)> {
         let (service, call) = path.strip_prefix("/atoll.")?.split_once('/')?;
         let call = [Call::Ask, Call::Converse].into_iter().find(|one| one.name() == call)?;
         Some((Service::by_name(service)?, call))
     }
 
-    /// A request to the node at an address, in the name of this one.
+    /// Builds a request to the node at `to`. `from` is this node's identity header.
     pub fn request(
         self,
         to: &Authority,
@@ -50,7 +50,7 @@ impl Call {
             .authority(to.clone())
             .path_and_query(format!("/atoll.{}/{}", service.name(), self.name()))
             .build()
-            .expect("names of services and calls are parts of paths");
+            .expect("service and call names are valid in a path");
         let mut request =
             Request::new(Body::new(EncodeBody::new_client(codec, envelopes.map(Ok), None, Some(MAX_ENVELOPE))));
         *request.method_mut() = Method::POST;
@@ -63,12 +63,12 @@ impl Call {
     }
 }
 
-/// What a request asks.
+/// Decodes the envelopes of a request body.
 pub(super) fn asked(body: Incoming) -> Streaming<Envelope> {
     Streaming::new_request(Codec::default(), body, None, Some(MAX_ENVELOPE))
 }
 
-/// The response that answers with these envelopes.
+/// Builds a response from a stream of envelopes.
 pub(super) fn response(codec: Codec, envelopes: impl Stream<Item = Envelope> + Send + 'static) -> Response<Body> {
     let body = EncodeBody::new_server(
         codec,
@@ -82,7 +82,7 @@ pub(super) fn response(codec: Codec, envelopes: impl Stream<Item = Envelope> + S
     response
 }
 
-/// What a response answers.
+/// Decodes the envelopes of a response body.
 pub(super) fn answered(response: Response<Incoming>) -> Streaming<Envelope> {
     let status = response.status();
     Streaming::new_response(Codec::default(), response.into_body(), status, None, Some(MAX_ENVELOPE))

@@ -1,4 +1,4 @@
-//! The side that asks: for each event loop a connection to each address, made when it is first needed, and again when it was lost.
+//! The client side. Each event loop has one connection to each address, opened on first use and reopened if it is lost.
 
 use super::Options;
 use super::call::{Call, answered};
@@ -26,34 +26,34 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 use tonic::body::Body;
 
-/// Who waits for less than this learns nothing about the node that does not answer.
+/// The shortest request timeout whose expiry causes the node's connections to be replaced.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The way of a node to others.
+/// A node's gRPC client for reaching other nodes.
 pub struct GrpcTransport(Arc<Ways>);
 
 struct Ways {
     options: Options,
     own: Own,
-    /// By address.
+    /// The connections of each event loop, by address.
     ways: Nearby<Mutex<HashMap<String, Way>>>,
-    /// The tasks of all connections to an address, also of those that are not begun anything on any more.
+    /// The tasks of all connections to each address, including connections that no longer accept new calls.
     tasks: Mutex<HashMap<String, Vec<AbortHandle>>>,
 }
 
-/// How far a connection is. One that could not be made is not in the table.
+/// The state of a connection. A failed connection attempt is removed from the table.
 enum Way {
     Open(Connection),
     Making(Shared<BoxFuture<'static, Result<Connection, Failure>>>),
 }
 
 impl GrpcTransport {
-    /// The way of the node that has these options. Nothing is connected before it is needed.
+    /// Creates the client. Connections are opened on demand.
     pub fn new(options: Options) -> Self {
         GrpcTransport(Arc::new(Ways { own: options.own(), options, ways: Nearby::default(), tasks: Mutex::default() }))
     }
 
-    /// From now on this node is of a cluster. Before, it may only ask for what joining takes, [`Service::Consensus`].
+    /// Sets the node's cluster. Until then it may call only the service needed for joining, [`Service::Consensus`].
     pub fn belongs_to(&self, cluster: ClusterId) {
         self.0.own.belongs_to(cluster);
     }
@@ -70,7 +70,7 @@ impl Transport for GrpcTransport {
     async fn ask(&self, address: &str, service: Service, question: Bytes, within: Duration) -> Result<Bytes, Failure> {
         bounded(service, &question).map_err(Failure::Unreached)?;
         let deadline = Instant::now() + within;
-        let late = || format!("no answer within {within:?}");
+        let late = || format!("no response within {within:?}");
         let connection = timeout_at(deadline, self.0.connection(address));
         let connection = connection.await.map_err(|_| Failure::unreached(address, late()))??;
         let question = stream::once(ready(Envelope::Message(question)));
@@ -80,7 +80,7 @@ impl Transport for GrpcTransport {
             match self.0.send(address, connection, request).await?.message().await {
                 Ok(Some(Envelope::Message(answer))) => Ok(answer),
                 Ok(Some(Envelope::Error(error))) => Err(Failure::Answered(error)),
-                Ok(Some(Envelope::End) | None) => Err(Failure::lost(address, "the connection has ended")),
+                Ok(Some(Envelope::End) | None) => Err(Failure::lost(address, "connection was closed")),
                 Err(status) => Err(Failure::lost(address, unheard(&status, &format!("the node at {address}")))),
             }
         };
@@ -100,7 +100,7 @@ impl Transport for GrpcTransport {
         let (speaking, over) = oneshot::channel::<()>();
         let envelopes = stream::once(ready(Envelope::Message(opening)))
             .chain(said(carrier.incoming))
-            // Says nothing, but keeps the stream open while somebody listens here.
+            // This yields nothing, but keeps the HTTP/2 stream open while the local side is receiving.
             .chain(stream::once(deaf).filter_map(|_| ready(None)))
             .take_until(over);
         let codec = self.0.options.codec();
@@ -127,14 +127,14 @@ impl Transport for GrpcTransport {
     }
 
     fn give_up(&self, address: &str) {
-        // They are found to be closed by whoever wants them next.
+        // The next caller finds the connections closed and replaces them.
         let tasks = self.0.tasks.lock().remove(address);
         tasks.into_iter().flatten().for_each(|task| task.abort());
     }
 }
 
 impl Ways {
-    /// The connection to an address: the one that is there, or a new one, for which all who want it wait together.
+    /// Returns the connection to an address, opening it if necessary. Concurrent callers share one attempt.
     async fn connection(self: &Arc<Self>, address: &str) -> Result<Connection, Failure> {
         let making = {
             let ways = self.ways.get();
@@ -143,7 +143,7 @@ impl Ways {
                 Some(Way::Open(connection)) if !connection.requests.is_closed() => return Ok(connection.clone()),
                 Some(Way::Making(making)) if making.peek().is_none() => making.clone(),
                 _ => {
-                    // Nodes come and go, and so do their addresses.
+                    // Remove closed connections, because addresses change as nodes join and leave.
                     ways.retain(|_, way| !matches!(way, Way::Open(connection) if connection.requests.is_closed()));
                     let making = self.clone().make(address.to_owned()).boxed().shared();
                     ways.insert(address.to_owned(), Way::Making(making.clone()));
@@ -154,7 +154,8 @@ impl Ways {
         making.await
     }
 
-    /// The node does not answer. Whoever begins something from now on has new connections: those that there are may never bring anything again, on any event loop.
+    /// Stops using the existing connections to an unresponsive node, on all event loops, because they may be dead.
+    /// Later calls open new ones.
     fn doubt(&self, address: &str) {
         for ways in self.ways.all() {
             let mut ways = ways.lock();
@@ -164,7 +165,7 @@ impl Ways {
         }
     }
 
-    /// Makes a connection in a task of its own: those who wait may have less time than it takes, again and again.
+    /// Connects in a separate task, so that the attempt can complete even if every caller times out first.
     async fn make(self: Arc<Self>, address: String) -> Result<Connection, Failure> {
         let to = address.clone();
         let making = tokio::spawn(async move {
@@ -188,8 +189,8 @@ impl Ways {
         making.await.unwrap_or_else(|panic| Err(Failure::unreached(&to, panic)))
     }
 
-    /// Sends a request, and waits for the beginning of its answers. A connection that turns out to be closed gives back what it has not sent, and
-    /// another is made, once.
+    /// Sends a request and waits for the response headers. If the connection was closed before the request was sent,
+    /// retries once on a new one.
     async fn send(
         self: &Arc<Self>,
         address: &str,
@@ -201,7 +202,7 @@ impl Ways {
                 Ok(response) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
                     // The next connection resolves the name again.
                     self.doubt(address);
-                    return Err(Failure::unreached(address, "the address leads to another node"));
+                    return Err(Failure::unreached(address, "the address belongs to another node"));
                 }
                 Ok(response) => return Ok(answered(response)),
                 Err(mut error) => match error.take_message() {
@@ -211,6 +212,6 @@ impl Ways {
             }
             connection = self.connection(address).await?;
         }
-        Err(Failure::unreached(address, "it closes its connections"))
+        Err(Failure::unreached(address, "the node keeps closing its connections"))
     }
 }

@@ -1,7 +1,8 @@
-//! Making connections to other nodes.
+//! Opens connections to other nodes.
 //!
-//! Invariant: a connection that is handed out leads to a node that lives, and that has accepted this one: its first bytes have come. The kernel
-//! alone would accept connections for a process that stands still, and with TLS 1.3 a client hears last that its certificate is refused.
+//! Invariant: a connection is returned only after the peer has sent its first bytes, which proves that it is alive and
+//! has accepted this node. The kernel accepts connections even for a hung process, and with TLS 1.3 a client learns
+//! only after the handshake that its certificate was rejected.
 
 use super::tls::explain;
 use super::{CONNECTION_WINDOW, Options, STREAM_WINDOW};
@@ -18,19 +19,19 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::task::AbortHandle;
 use tonic::body::Body;
 
-/// A way to send requests to a node. Clones are the same connection, which ends with the last of them.
+/// A connection to a node. Clones share it, and it closes when the last one is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
     pub requests: SendRequest<Body>,
     pub authority: Authority,
-    /// The task that has the stream: all calls end with it.
+    /// The task that owns the socket. Aborting it ends all calls.
     pub task: AbortHandle,
 }
 
 /// Connects to the node at an address.
 ///
 /// # Errors
-/// `Unreached`, `Absent`.
+/// `Absent` if the connection is refused, and `Unreached` otherwise.
 pub(super) async fn connect(address: &str, options: &Options) -> Result<Connection, Failure> {
     let authority = Authority::try_from(address).map_err(|error| Failure::unreached(address, error))?;
     let making = async {
@@ -49,14 +50,14 @@ pub(super) async fn connect(address: &str, options: &Options) -> Result<Connecti
         Ok(Connection { requests, authority, task })
     };
     let late = || {
-        // A listener with TLS waits for this node to begin.
-        let perhaps = if options.tls.is_none() { "; perhaps it expects TLS" } else { "" };
-        Failure::unreached(address, format!("no answer within {:?}{perhaps}", options.connect_within))
+        // A TLS listener sends nothing until the client starts the handshake.
+        let perhaps = if options.tls.is_none() { "; the node may require TLS" } else { "" };
+        Failure::unreached(address, format!("no response within {:?}{perhaps}", options.connect_within))
     };
     tokio::time::timeout(options.connect_within, making).await.unwrap_or_else(|_| Err(late()))
 }
 
-/// Why there is a connection, but nothing to say on it. What is wrong with certificates is for the log as well: it stays until somebody acts.
+/// Converts a handshake error. Certificate problems are also logged, because they persist until an operator fixes them.
 fn unspoken(address: &str, error: &io::Error) -> Failure {
     match explain(error, &format!("the node at {address}")) {
         Some(error) => {
@@ -67,33 +68,33 @@ fn unspoken(address: &str, error: &io::Error) -> Failure {
     }
 }
 
-/// A connection to the first of an address's hosts that takes one.
+/// Connects to the first of the resolved addresses that accepts.
 async fn dial(address: &str, sockets: &dyn Sockets) -> Result<Box<dyn sockets::Connection>, Failure> {
     let mut failure = None;
     for host in tokio::net::lookup_host(address).await.map_err(|error| Failure::unreached(address, error))? {
         match sockets.connect(host).await {
             Ok(stream) => return Ok(stream),
             Err(error) if error.kind() == Io::ConnectionRefused => {
-                // What another host has said before is less certain, and stays.
+                // Keep an earlier error, which is less conclusive than a refusal.
                 failure.get_or_insert_with(|| {
-                    Failure::Absent(Error::new(ErrorKind::SiteUnavailable, format!("nobody listens at {address}")))
+                    Failure::Absent(Error::new(ErrorKind::SiteUnavailable, format!("connection refused at {address}")))
                 });
             }
             Err(error) => failure = Some(Failure::unreached(address, error)),
         }
     }
-    Err(failure.unwrap_or_else(|| Failure::unreached(address, "the name has no address")))
+    Err(failure.unwrap_or_else(|| Failure::unreached(address, "the host name does not resolve to any address")))
 }
 
-/// Begins HTTP/2, whose server speaks first.
+/// Waits for the server's preface and performs the HTTP/2 handshake.
 async fn speak<S>(stream: S, options: &Options) -> io::Result<(SendRequest<Body>, AbortHandle)>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    // Small, so that later reads go past it.
+    // Keep the buffer small, so that later reads bypass it.
     let mut stream = BufReader::with_capacity(64, stream);
     if stream.fill_buf().await?.is_empty() {
-        return Err(io::Error::new(Io::UnexpectedEof, "it closes the connection at once"));
+        return Err(io::Error::new(Io::UnexpectedEof, "the node closed the connection immediately"));
     }
     let tasks = Tasks::default();
     let (requests, connection) = Builder::new(tasks.clone())
@@ -107,12 +108,12 @@ where
         .handshake(TokioIo::new(stream))
         .await
         .map_err(io::Error::other)?;
-    // How it ends is said to those whose calls end with it.
+    // A connection error is reported to the calls that it ends.
     let calls = tokio::spawn(connection).abort_handle();
     Ok((requests, tasks.0.get().cloned().unwrap_or(calls)))
 }
 
-/// Runs the tasks of a connection, of which the first has the stream: all others end with it.
+/// Spawns the tasks of a connection and records the first, which owns the socket. The others end with it.
 #[derive(Clone, Default)]
 struct Tasks(Arc<OnceLock<AbortHandle>>);
 

@@ -1,10 +1,10 @@
-//! A conversation between an end here and a stream of HTTP/2.
+//! Bridges a local stream endpoint and an HTTP/2 stream.
 //!
-//! Each side says its messages, and then that they were all ([`Envelope::End`], or the error that is the last thing). Whoever began the conversation leaves its
-//! stream open after that, for as long as it listens: its end tells the other side that nobody does any more. A stream is never reset while
-//! the other side lives, because a reset would overtake what was said before.
+//! Each side sends its messages followed by [`Envelope::End`] or a final error. The client then keeps its HTTP/2 stream
+//! open for as long as it is receiving, so closing it tells the server that the receiver is gone. A stream is never
+//! reset while the peer is alive, because a reset could overtake earlier messages.
 //!
-//! Invariant: an end that hears `None` has heard everything. Whatever else ends a stream is an error.
+//! Invariant: an endpoint that receives `None` has received every message. Any other end of a stream is an error.
 
 use super::envelope::Envelope;
 use atoll_model::{Error, ErrorKind, Result};
@@ -12,7 +12,7 @@ use atoll_ports::transport::{Incoming, Outgoing};
 use futures::{Stream, stream};
 use tonic::{Code, Status, Streaming};
 
-/// What an end here says, up to and with its end.
+/// Converts the local endpoint's messages to envelopes, ending with `End` or an error.
 pub(super) fn said(by: Incoming) -> impl Stream<Item = Envelope> + Send {
     stream::unfold(Some(by), |by| async {
         let mut by = by?;
@@ -24,10 +24,10 @@ pub(super) fn said(by: Incoming) -> impl Stream<Item = Envelope> + Send {
     })
 }
 
-/// Hands on what the other side says, until it has said everything, or nobody here listens any more.
+/// Forwards the peer's messages until it ends the stream or the local receiver closes.
 ///
 /// # Errors
-/// `SiteUnavailable`: the stream has ended in the middle, or nothing more can be made of it.
+/// `SiteUnavailable` if the stream ends prematurely or cannot be decoded.
 pub(super) async fn hear(other: &mut Streaming<Envelope>, name: &str, to: &Outgoing) -> Result<()> {
     loop {
         let heard = tokio::select! {
@@ -41,40 +41,41 @@ pub(super) async fn hear(other: &mut Streaming<Envelope>, name: &str, to: &Outgo
                 }
             }
             Ok(Some(Envelope::Error(error))) => {
-                // Whoever does not listen any more need not know.
+                // Ignore the error if the receiver has closed.
                 let _ = to.fail(error).await;
                 return Ok(());
             }
             Ok(Some(Envelope::End)) => return Ok(()),
-            Ok(None) => return Err(broken_off(name, "the connection has ended")),
+            Ok(None) => return Err(broken_off(name, "connection was closed")),
             Err(status) => return Err(broken_off(name, &unheard(&status, name))),
         }
     }
 }
 
 fn broken_off(name: &str, why: &str) -> Error {
-    Error::new(ErrorKind::SiteUnavailable, format!("the conversation with {name} was broken off: {why}"))
+    Error::new(ErrorKind::SiteUnavailable, format!("stream with {name} was interrupted: {why}"))
 }
 
-/// Waits for the end of the other side's stream, whatever is still said there.
+/// Discards the peer's remaining messages until its stream ends.
 pub(super) async fn end(mut other: Streaming<Envelope>) {
     while let Ok(Some(_)) = other.message().await {}
 }
 
-/// Why nothing can be made of what another node says. Damage is for the log as well: whoever said it will say it again, and nobody else would hear of it.
+/// Describes a receive error. Corruption is also logged, because the sender retries and it would otherwise go
+/// unnoticed.
 pub(super) fn unheard(status: &Status, name: &str) -> String {
     if status.code() == Code::DataLoss {
-        let hint = "If that comes again, look at the memory of both hosts, and at the network between them.";
-        tracing::warn!(hint, "a message of {name} was damaged on its way, and is not taken");
+        let hint = "If this recurs, check the memory of both hosts and the network between them.";
+        tracing::warn!(hint, "rejected a message from {name} that was corrupted in transit");
     }
     reason(status)
 }
 
-/// What is behind a failure of the protocol, down to the system's error.
+/// Formats an error with its chain of causes.
 pub(super) fn reason(failure: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(failure), |error| error.source());
     let mut texts: Vec<String> = causes.map(error_text).collect();
-    // Most errors repeat the one that they come from.
+    // Most errors already include the text of their cause.
     texts.dedup_by(|cause, error| error.contains(cause.as_str()));
     texts.join(": ")
 }

@@ -1,16 +1,18 @@
-//! The form of what nodes send each other: every gRPC message is one envelope.
+//! The message format between nodes. Every gRPC message is one envelope.
 //!
 //! ```text
 //! format u8 | kind u8 | CRC-32 of format, kind and content, u32 big-endian | content
 //! ```
 //!
-//! Invariant: what is opened is what was sealed. TCP's checksum lets damage through, about once in 16 million to 10 billion packets (Stone
-//! and Partridge, "When the CRC and TCP checksum disagree", SIGCOMM 2000), and a row that arrives damaged would be stored as it came.
+//! Invariant: a decoded message equals the encoded one. TCP's checksum misses corruption in about one of 16 million to
+//! 10 billion packets (Stone and Partridge, "When the CRC and TCP checksum disagree", SIGCOMM 2000), and a corrupted
+//! row would be stored as received.
 //!
-//! Between hosts that are far from each other, messages may be compressed (Zstandard): whoever sends them decides, and whoever gets them sees that by their kind.
+//! Messages may be compressed with Zstandard, which helps between distant hosts. The sender decides, and the envelope's
+//! kind records it.
 //!
-//! That one side of a conversation has said everything is an envelope as well: HTTP/2 can tell the end of a stream from its loss, but not
-//! every layer above it passes the difference on.
+//! The end of one direction of a stream is an envelope too. HTTP/2 distinguishes a normal end from a lost stream, but
+//! not every layer above it preserves the difference.
 
 use atoll_model::Error;
 use atoll_ports::transport::MAX_PASSED_ON;
@@ -18,42 +20,42 @@ use bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// The only format so far. A node that speaks a later one keeps to this one with nodes that do not know it.
+/// The only format so far. A node that supports a later format must use this one with nodes that do not.
 const FORMAT: u8 = 1;
 
-/// Bytes before the content.
+/// The size of the header in bytes.
 const HEAD: usize = 6;
 
-/// Bytes of an envelope at most.
+/// The maximum size of an envelope in bytes.
 pub(super) const MAX_ENVELOPE: usize = MAX_PASSED_ON + HEAD;
 
 const MESSAGE: u8 = 0;
 const ERROR: u8 = 1;
 const END: u8 = 2;
-/// A message's length, `u32` big-endian, and the message as a frame of Zstandard.
+/// The kind of a compressed message: its original length as a big-endian `u32`, followed by a Zstandard frame.
 const COMPRESSED: u8 = 3;
 
-/// Bytes of a message that is worth being compressed.
+/// The minimum size in bytes of a message that is compressed.
 const WORTHWHILE: usize = 1 << 10;
 
-/// The level at which it costs the least time.
+/// The Zstandard level, chosen for speed.
 const LEVEL: i32 = 1;
 
-/// What a node sends.
+/// One unit of data sent between nodes.
 #[derive(Debug)]
 pub(super) enum Envelope {
-    /// A question, an answer, or a message of a conversation.
+    /// A request, a response or a stream message.
     Message(Bytes),
-    /// An error instead of an answer, or the one that a conversation ends with.
+    /// An error response, or the error that ends a stream.
     Error(Error),
-    /// Nothing more comes from this side of the conversation.
+    /// The end of this direction of a stream.
     End,
 }
 
-/// Seals and opens envelopes.
+/// Encodes and decodes envelopes.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Codec {
-    /// Whether messages are compressed, if that makes them shorter.
+    /// Whether to compress messages when that makes them shorter.
     pub compresses: bool,
 }
 
@@ -99,9 +101,7 @@ impl Decoder for Codec {
             (FORMAT, COMPRESSED) => Ok(Some(Envelope::Message(decompressed(&content)?))),
             (FORMAT, ERROR) => Ok(Some(Envelope::Error(postcard::from_bytes(&content).map_err(internal)?))),
             (FORMAT, END) => Ok(Some(Envelope::End)),
-            _ => Err(Status::unimplemented(format!(
-                "a message of format {format} and kind {kind}, of which this node knows nothing"
-            ))),
+            _ => Err(Status::unimplemented(format!("unsupported message format {format} or kind {kind}"))),
         }
     }
 
@@ -110,17 +110,17 @@ impl Decoder for Codec {
     }
 }
 
-/// Most messages are statements and their answers, and every call has buffers of its own.
+/// Returns small buffer sizes, because most messages are short and every call has its own buffers.
 fn buffers() -> BufferSettings {
     BufferSettings::new(1 << 10, 32 << 10)
 }
 
-/// A message and its kind, in whichever form is shorter.
+/// Returns the shorter of the compressed and the original message, with its kind.
 fn compressed(message: Bytes) -> (u8, Bytes) {
-    // It fails for want of memory alone: then the message goes as it is.
+    // Compression fails only if memory runs out. The message is then sent uncompressed.
     match zstd::bulk::compress(&message, LEVEL) {
         Ok(frame) if frame.len() + size_of::<u32>() < message.len() => {
-            let length = u32::try_from(message.len()).expect("messages are bounded");
+            let length = u32::try_from(message.len()).expect("the message size is limited");
             (COMPRESSED, [&length.to_be_bytes()[..], &frame].concat().into())
         }
         _ => (MESSAGE, message),
@@ -128,12 +128,12 @@ fn compressed(message: Bytes) -> (u8, Bytes) {
 }
 
 fn decompressed(content: &[u8]) -> Result<Bytes, Status> {
-    let malformed = |why| Status::internal(format!("a compressed message: {why}"));
-    let (length, frame) = content.split_first_chunk().ok_or_else(|| malformed("it has no length".to_owned()))?;
-    // Looked at first, as that much memory is taken.
+    let malformed = |why| Status::internal(format!("invalid compressed message: {why}"));
+    let (length, frame) = content.split_first_chunk().ok_or_else(|| malformed("length is missing".to_owned()))?;
+    // Check the length first, because that much memory is allocated.
     let length = u32::from_be_bytes(*length) as usize;
     if length > MAX_PASSED_ON {
-        return Err(malformed(format!("{length} bytes are too many")));
+        return Err(malformed(format!("length of {length} bytes exceeds the limit")));
     }
     let message = zstd::bulk::decompress(frame, length).map_err(|error| malformed(error.to_string()))?;
     Ok(message.into())
@@ -147,11 +147,11 @@ fn checksum(format: u8, kind: u8, content: &[u8]) -> u32 {
 }
 
 fn damaged() -> Status {
-    Status::data_loss("a message was damaged on its way")
+    Status::data_loss("message was corrupted in transit")
 }
 
 fn internal(error: postcard::Error) -> Status {
-    Status::internal(format!("an error that cannot be put into a message, or taken out of it: {error}"))
+    Status::internal(format!("could not encode or decode error message: {error}"))
 }
 
 #[cfg(test)]

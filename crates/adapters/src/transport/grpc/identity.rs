@@ -1,9 +1,10 @@
-//! Who a node is, said with every request, and who may speak to whom.
+//! The identity that a node sends with every request, and the rules for accepting requests.
 //!
-//! Invariant: nodes exchange nothing but what joining takes ([`Service::Consensus`]) unless both are of the same cluster, and nothing at all when they are of
-//! different ones or share no version of the protocol. The node that is asked decides, since it knows both sides.
-//! The exceptions are [`Service::Marks`], by which a node with an empty store learns of the cluster that it belonged to,
-//! and [`Service::Bootstrap`], which asks whether there is a cluster.
+//! Invariant: nodes exchange nothing if they belong to different clusters or share no protocol version. If either has
+//! not joined a cluster, they use only the service needed for joining ([`Service::Consensus`]). The receiving node
+//! enforces this, because it has both identities. Two services are exempt from the cluster check: [`Service::Marks`],
+//! through which a node with an empty store discovers its former cluster, and [`Service::Bootstrap`], which checks
+//! whether a cluster exists.
 
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId};
 use atoll_ports::transport::Service;
@@ -11,23 +12,23 @@ use hyper::header::HeaderValue;
 use parking_lot::RwLock;
 use std::fmt;
 
-/// By this service a node joins: it is asked for, and answered, before the node is of the cluster.
+/// The service through which a node joins. It may be called and served before the node belongs to a cluster.
 const JOINING: Service = Service::Consensus;
 
-/// The header of a request that has it.
+/// The request header that carries the identity.
 pub(super) const HEADER: &str = "atoll-from";
 
-/// Versions of the protocol between nodes that one understands: all from the oldest to the newest.
+/// An inclusive range of versions of the protocol between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
-    /// The oldest.
+    /// The oldest supported version.
     pub oldest: u16,
-    /// The newest.
+    /// The newest supported version.
     pub newest: u16,
 }
 
 impl Versions {
-    /// Those of this build.
+    /// The versions that this build supports.
     pub const OURS: Versions = Versions { oldest: 1, newest: 2 };
 
     fn fit(self, other: Versions) -> bool {
@@ -41,14 +42,14 @@ impl fmt::Display for Versions {
     }
 }
 
-/// A node, as it presents itself.
+/// The identity that a node presents to others.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Identity<A = String> {
     pub node: NodeId,
-    /// Where it says that it can be reached: for people who look for it.
+    /// The node's advertised address.
     pub address: A,
     pub speaks: Versions,
-    /// `None` until it has joined one.
+    /// `None` until the node has joined a cluster.
     pub cluster: Option<ClusterId>,
 }
 
@@ -60,12 +61,12 @@ impl<A: AsRef<str>> Identity<A> {
         if let Some(cluster) = self.cluster {
             text.push_str(&format!(" cluster={cluster}"));
         }
-        HeaderValue::from_str(&text).expect("numbers and printable ASCII")
+        HeaderValue::from_str(&text).expect("the header contains only printable ASCII")
     }
 }
 
 impl<'a> Identity<&'a str> {
-    /// Reads what another node says of itself. Words that are not known here are those of a later version.
+    /// Parses another node's identity header. Unknown keys come from a later version and are ignored.
     pub fn read(header: &'a HeaderValue) -> Option<Self> {
         let (mut node, mut address, mut speaks, mut cluster) = (None, "", None, None);
         for (word, value) in header.to_str().ok()?.split(' ').filter_map(|part| part.split_once('=')) {
@@ -90,7 +91,7 @@ impl<A: fmt::Display> fmt::Display for Identity<A> {
     }
 }
 
-/// What this node says of itself: the cluster becomes known later than the rest.
+/// This node's identity and its encoded header. The cluster id is set later than the rest.
 pub(super) struct Own(RwLock<(Identity, HeaderValue)>);
 
 impl Own {
@@ -110,41 +111,44 @@ impl Own {
         self.0.read().0.address == address
     }
 
-    /// What goes with every request.
+    /// Returns the identity header for a request.
     pub fn header(&self) -> HeaderValue {
         self.0.read().1.clone()
     }
 
-    /// Whether another node may ask this one for a service.
+    /// Checks that another node may call a service on this one.
     ///
     /// # Errors
-    /// Why not, with what both sides say, and what to do.
+    /// An error that names both nodes and the mismatch, with a hint.
     pub fn admits(&self, other: &Identity<&str>, service: Service) -> Result<(), Error> {
         let own = &self.0.read().0;
         if !own.speaks.fit(other.speaks) {
             let message = format!(
-                "{other} speaks versions {} of the protocol between nodes, and {own} versions {}",
+                "incompatible protocol versions: {other} supports {}, but {own} supports {}",
                 other.speaks, own.speaks
             );
-            return Err(Error::unsupported(message).hint("Upgrade the node with the older versions."));
+            return Err(Error::unsupported(message).hint("Upgrade the node that has the older version."));
         }
         match (other.cluster, own.cluster) {
             _ if matches!(service, Service::Marks | Service::Bootstrap) => Ok(()),
             (Some(theirs), Some(ours)) if theirs == ours => Ok(()),
             (Some(theirs), Some(ours)) => {
-                let message = format!("{other} belongs to cluster {theirs}, and {own} to cluster {ours}");
-                Err(Error::new(ErrorKind::InvalidAuthorization, message)
-                    .hint("One of them has the address, or the data directory, of a node of another cluster: look at their configurations."))
+                let message = format!("{other} belongs to cluster {theirs}, but {own} belongs to cluster {ours}");
+                Err(Error::new(ErrorKind::InvalidAuthorization, message).hint(
+                    "Check the configuration of both nodes. \
+One of them uses the address or data directory of a node from another cluster.",
+                ))
             }
             _ if service == JOINING => Ok(()),
             (theirs, _) => {
                 let (outside, has) =
-                    if theirs.is_none() { (other.to_string(), "asks") } else { (own.to_string(), "answers") };
+                    if theirs.is_none() { (other.to_string(), "sends") } else { (own.to_string(), "accepts") };
                 let message = format!(
-                    "{outside} has not joined a cluster yet, and {has} for consensus alone, not for {}",
+                    "{outside} has not joined a cluster yet and {has} only consensus requests, not {} requests",
                     service.name()
                 );
-                Err(Error::new(ErrorKind::CannotConnectNow, message).hint("Let it join first, or wait until it has."))
+                Err(Error::new(ErrorKind::CannotConnectNow, message)
+                    .hint("Wait until the node has joined the cluster."))
             }
         }
     }

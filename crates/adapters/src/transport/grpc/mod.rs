@@ -1,17 +1,18 @@
-//! The port between nodes over gRPC: HTTP/2 on a TCP connection from each event loop of a node to each other node, with mutual TLS between hosts.
+//! The transport between nodes over gRPC. Each event loop of a node has one HTTP/2 connection to each other node, with
+//! mutual TLS between hosts.
 //!
-//! A question is a call `/atoll.<service>/ask` with one message each way, a conversation a bidirectional stream `/atoll.<service>/converse`.
-//! What the port's contract asks beyond HTTP/2 has a module each: `envelope` for damage and errors, `identity` for who may speak to whom,
-//! `conversation` for how one ends, `tls` for who somebody is.
+//! A request is a unary call to `/atoll.<service>/ask`, and a stream is a bidirectional call to
+//! `/atoll.<service>/converse`. Each guarantee beyond HTTP/2 has a module: `envelope` for checksums and errors,
+//! `identity` for authorization, `conversation` for ending streams, and `tls` for authentication.
 //!
-//! Invariant: a failure says no more than is known. Only what surely was not sent is `Unreached`, and sent again by itself; everything
-//! after that is `Lost`.
+//! Invariant: a failure never claims more certainty about delivery than is known. Only a request that was certainly not
+//! sent is `Unreached` and is retried automatically. Any later failure is `Lost`.
 //!
-//! A question costs a stream of HTTP/2: on one busy machine it took 100 µs there and back, where a message in an open conversation took 35 µs, and 12 µs
-//! over TCP alone. So what is asked again and again, as statements are, belongs into a conversation.
+//! A unary call opens an HTTP/2 stream. On one busy machine its round trip took 100 µs, compared with 35 µs on an open
+//! stream and 12 µs over bare TCP. Frequent requests, such as statements, should therefore use a stream.
 //!
-//! The connections are hyper's, and not those of tonic's `Channel`: that one keeps to itself whether a request was sent, and puts a queue and a
-//! task in front of each connection, which a statement on its way to another node would wait for.
+//! The connections use hyper directly, not tonic's `Channel`. A `Channel` does not report whether a request was sent,
+//! and adds a queue and a task to each connection, which increases statement latency.
 
 mod call;
 mod client;
@@ -36,49 +37,52 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// Bytes of one conversation that have arrived, or are on their way, and are not read yet. A slow reader holds its sender up there.
+/// The flow control window of one stream in bytes. A slow reader blocks its sender at this limit.
 const STREAM_WINDOW: u32 = 256 << 10;
 
-/// The same for a whole connection. It is what all its calls can have together, so that slow readers leave enough to the others.
+/// The flow control window of a connection. It covers the windows of all its calls, so slow readers cannot starve the
+/// others.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
-/// Calls on one connection at a time. Those beyond wait.
+/// The maximum number of concurrent calls on one connection. Further calls wait.
 const MAX_CALLS: u32 = CONNECTION_WINDOW / STREAM_WINDOW;
 
-/// Calls that are given up before the other node has looked at them. Nodes do that in numbers, whenever one of them is slow for a moment;
-/// hyper takes a few for an attack, and ends the connection with all that is said on it. So this is no limit of its own, and there is
-/// none to what still arrives for calls that are forgotten: peers are nodes of the cluster.
+/// The maximum number of calls that are cancelled before the server has accepted them. Nodes cancel many calls whenever
+/// a peer is briefly slow, which hyper by default treats as an attack and answers by closing the connection. Peers are
+/// trusted cluster members, so this limit is effectively disabled, as is the one on frames for cancelled calls.
 const MAX_GIVEN_UP: usize = MAX_CALLS as usize;
 
-/// What a node has to know to speak to others.
+/// The configuration of a node's transport.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Its number, unique in the cluster.
+    /// The node's id, which is unique in the cluster.
     pub node: NodeId,
-    /// Where others reach it (`host:port`).
+    /// The address at which other nodes reach it (`host:port`).
     pub address: String,
-    /// The versions of the protocol that it speaks: [`Versions::OURS`], or fewer of them.
+    /// The protocol versions that it supports: [`Versions::OURS`] or a subrange.
     pub speaks: Versions,
-    /// The network on which it does.
+    /// The network to use.
     pub sockets: Arc<dyn Sockets>,
-    /// Where it listens: an event loop of its own saves most questions a hand-over between threads. `None`: where [`listen`] is called.
+    /// The runtime on which it listens, or `None` for the one that calls [`listen`]. A dedicated event loop saves most
+    /// requests a handoff between threads.
     pub event_loop: Option<Handle>,
-    /// Whether it compresses what it sends. All nodes understand that from version 2 of the protocol on.
+    /// Whether to compress outgoing messages. All nodes with protocol version 2 or later can decompress them.
     pub compresses: bool,
-    /// The node's certificate. Without one, it can only be reached from its own host, and takes everybody there at their word.
+    /// The node's certificate. Without one, the node can listen only on a loopback address and does not authenticate
+    /// its peers.
     pub tls: Option<PeerTls>,
-    /// By which connections that a node has made can be ended here.
+    /// The signal that closes the incoming connections of a given node.
     pub severing: Severing,
-    /// How long making a connection may take, name service and TLS included.
+    /// The timeout for connecting, including name resolution and the TLS handshake.
     pub connect_within: Duration,
-    /// After how long without a sign of life, not even an answer to a ping, a connection is given up.
+    /// The time without any traffic, including ping responses, after which a connection is closed.
     pub silence: Duration,
-    /// How long [`Listening::shutdown`] waits for what is under way.
+    /// How long [`Listening::shutdown`] waits for calls in progress.
     pub grace: Duration,
 }
 
 impl Options {
-    /// Those of a node, with time-outs for one data centre.
+    /// Creates a node's options, with timeouts that suit a single data center.
     pub fn new(node: NodeId, address: impl Into<String>) -> Self {
         Options {
             node,

@@ -1,4 +1,4 @@
-//! Taking connections of other nodes.
+//! Accepts connections from other nodes.
 
 use super::conversation::reason;
 use super::service::Answering;
@@ -22,10 +22,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Connections at a time. Each other node has one for each of its event loops, or two while it replaces one.
+/// The maximum number of concurrent connections. Each peer has one per event loop, or two while it replaces one.
 const MAX_CONNECTIONS: usize = 1 << 14;
 
-/// A node that listens to others. Dropping it ends that at once, in the middle of whatever is said; see [`Listening::shutdown`].
+/// A running server for other nodes. Dropping it aborts all calls immediately; see [`Listening::shutdown`].
 pub struct Listening {
     address: SocketAddr,
     answering: Arc<Answering>,
@@ -34,24 +34,24 @@ pub struct Listening {
     task: JoinHandle<()>,
 }
 
-/// Has a node's answerers listen at an address; port 0 stands for any that is free.
+/// Serves a node's RPC handlers at an address. Port 0 selects any free port.
 ///
 /// # Errors
-/// `InvalidParameterValue`: other hosts could reach the address, and there is no certificate. `ConfigurationFile`: the certificate is another
-/// node's. `Io`: the address cannot be had.
+/// `InvalidParameterValue` if the address is not a loopback address and there is no certificate. `ConfigurationFile` if
+/// the certificate belongs to another node. `Io` if the address cannot be bound.
 pub async fn listen(address: SocketAddr, answerers: Answerers, options: Options) -> Result<Listening> {
     match &options.tls {
         Some(tls) => tls.is_of(options.node)?,
         None if !address.ip().is_loopback() => {
             let message = format!(
-                "listening to other nodes at {address} needs certificates: anybody could speak for a node there"
+                "cannot listen for other nodes at {address} without certificates: any client could impersonate a node"
             );
             return Err(Error::new(ErrorKind::InvalidParameterValue, message)
-                .hint("Make them with `atoll cert`, or listen at a loopback address."));
+                .hint("Create certificates with `atoll cert`, or listen on a loopback address."));
         }
         None => {}
     }
-    let fail = |error| Error::new(ErrorKind::Io, format!("cannot listen to other nodes at {address}: {error}"));
+    let fail = |error| Error::new(ErrorKind::Io, format!("could not listen for other nodes at {address}: {error}"));
     let workers = Handle::current();
     let event_loop = options.event_loop.clone().unwrap_or_else(|| workers.clone());
     let sockets = options.sockets.clone();
@@ -73,12 +73,13 @@ pub async fn listen(address: SocketAddr, answerers: Answerers, options: Options)
 }
 
 impl Listening {
-    /// Where it listens.
+    /// Returns the bound address.
     pub fn addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// From now on this node is of a cluster. Before, others may only ask it for what joining takes, [`Service::Consensus`](atoll_ports::transport::Service::Consensus).
+    /// Sets the node's cluster. Until then, other nodes may call only the service needed for joining,
+    /// [`Service::Consensus`](atoll_ports::transport::Service::Consensus).
     pub fn belongs_to(&self, cluster: ClusterId) {
         self.answering.own.belongs_to(cluster);
     }
@@ -96,11 +97,10 @@ impl Listening {
         let _ = self.answering.is_peer_address.set(Box::new(is_peer_address));
     }
 
-    /// Takes no more questions, and waits for the answers to those that were asked, and for the ends of conversations; but no longer than
-    /// [`Options::grace`].
+    /// Stops accepting calls and waits for those in progress, for at most [`Options::grace`].
     pub async fn shutdown(mut self) {
         self.stop.send_replace(true);
-        // What is not done by then ends with the task.
+        // Calls that are still running afterwards are aborted with the task.
         let _ = tokio::time::timeout(self.grace, &mut self.task).await;
     }
 }
@@ -125,7 +125,7 @@ struct Server {
 }
 
 impl Server {
-    /// Takes connections until it is told to stop, and then waits for those that there are. They end with this future.
+    /// Accepts connections until shutdown, then waits for the open ones. Dropping this future closes them.
     async fn run(mut self, mut listener: Box<dyn Listener>) {
         let mut connections = JoinSet::new();
         loop {
@@ -133,8 +133,8 @@ impl Server {
                 taken = listener.accept(), if connections.len() < MAX_CONNECTIONS => match taken {
                     Ok((stream, peer)) => drop(connections.spawn(self.clone().serve(stream, peer))),
                     Err(error) => {
-                        // Too many open files, most likely: some may be closed soon.
-                        tracing::warn!("cannot take a connection of another node: {error}");
+                        // The likely cause is too many open files, so retry after a pause.
+                        tracing::warn!("could not accept connection from another node: {error}");
                         tokio::time::sleep(Duration::from_millis(100)).await;
                     }
                 },
@@ -152,15 +152,18 @@ impl Server {
         };
         match tokio::time::timeout(self.options.connect_within, tls.accept(stream)).await {
             Ok(Ok((stream, proven))) => self.speak(stream, proven, peer).await,
-            Ok(Err(error)) => match explain(&error, &format!("the node that calls from {peer}")) {
+            Ok(Err(error)) => match explain(&error, &format!("the node connecting from {peer}")) {
                 Some(error) => tracing::warn!("{error}"),
                 None => tracing::debug!("connection from {peer}: {error}"),
             },
-            Err(_) => tracing::debug!("connection from {peer}: no TLS within {:?}", self.options.connect_within),
+            Err(_) => tracing::debug!(
+                "connection from {peer}: TLS handshake timed out after {:?}",
+                self.options.connect_within
+            ),
         }
     }
 
-    /// Answers what comes on a connection.
+    /// Serves the requests on one connection.
     async fn speak(mut self, stream: impl AsyncRead + AsyncWrite + Unpin + Send, proven: Peer, peer: SocketAddr) {
         let mut severed = self.options.severing.connection();
         let on_it = Arc::new((self.answering, proven, severed.whose()));
@@ -185,7 +188,7 @@ impl Server {
         let mut connection = pin!(connection);
         let ended = tokio::select! {
             ended = &mut connection => ended,
-            () = severed.wait() => return tracing::debug!("connection from {peer}: the node has lost it"),
+            () = severed.wait() => return tracing::debug!("connection from {peer}: closed because the node reported it as lost"),
             _ = self.stopping.changed() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
@@ -193,18 +196,17 @@ impl Server {
         };
         match ended {
             Err(error) if is_garbage(&error) => {
-                let hint =
-                    "Only nodes of the cluster speak to this port. Clients have others: --sql-addr and --http-addr.";
-                tracing::warn!(hint, "a connection from {peer} is closed: {}", reason(&error));
+                let hint = "This port is only for cluster nodes. Clients connect to --sql-addr or --http-addr.";
+                tracing::warn!(hint, "closed connection from {peer}: {}", reason(&error));
             }
-            // Those who spoke on it hear of it themselves.
+            // The calls on this connection report the error themselves.
             Err(error) => tracing::debug!("connection from {peer}: {error}"),
             Ok(()) => {}
         }
     }
 }
 
-/// Whether a connection has ended because of what came on it, not because it was lost.
+/// Returns true if a connection ended because of a protocol error, not an I/O error or a timeout.
 fn is_garbage(error: &hyper::Error) -> bool {
     let failure: &(dyn std::error::Error + 'static) = error;
     let mut causes = std::iter::successors(Some(failure), |cause| cause.source());

@@ -1,7 +1,9 @@
-//! The side that is asked: what comes on one connection goes to the node's answerers. Those of sites are called where it has arrived, as most of what they are
-//! asked for takes less time than a hand-over to another thread; all others among the workers.
+//! The server side: dispatches the requests of a connection to the node's handlers.
 //!
-//! Invariant: an answerer is never broken off. Whoever asked may go, or be cut off; what was begun in their name goes on to its end.
+//! Site handlers run on the thread that received the request, because most of their work takes less time than a handoff
+//! to another thread. All other handlers run on the workers.
+//!
+//! Invariant: a handler is never cancelled. It runs to completion even if the client gives up or is disconnected.
 
 use super::call::{Call, asked, response};
 use super::conversation::{end, hear, said, unheard};
@@ -27,24 +29,24 @@ use tokio::task::JoinError;
 use tonic::Streaming;
 use tonic::body::Body;
 
-/// Tells whether another member of the cluster advertises an address.
+/// Returns true if another member of the cluster advertises the address.
 type IsPeerAddress = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// What a node needs to answer others.
+/// Dispatches the requests of other nodes to handlers.
 pub(super) struct Answering {
     pub own: Own,
     pub answerers: Answerers,
     pub codec: Codec,
-    /// The runtime for what is no matter of a moment.
+    /// The runtime for handlers that may take longer.
     pub workers: Handle,
     pub is_peer_address: OnceLock<IsPeerAddress>,
 }
 
 impl Answering {
-    /// Answers a request of a peer. Whatever is wrong with it is an answer as well.
+    /// Handles a request. Errors are returned as responses too.
     pub async fn respond(&self, request: Request<Incoming>, peer: &Peer, whose: &Whose) -> Response<Body> {
         if self.is_misdirected(&request) {
-            let error = Error::new(ErrorKind::SiteUnavailable, "the request has reached the wrong node");
+            let error = Error::new(ErrorKind::SiteUnavailable, "request was sent to the wrong node");
             let mut rejection = response(self.codec, one(Envelope::Error(error)));
             *rejection.status_mut() = StatusCode::MISDIRECTED_REQUEST;
             return rejection;
@@ -69,10 +71,10 @@ impl Answering {
         let mut asked = asked(request.into_body());
         let opening = match asked.message().await {
             Ok(Some(Envelope::Message(opening))) => opening,
-            Ok(_) => return Err(Error::new(ErrorKind::ProtocolViolation, "a request without a question")),
+            Ok(_) => return Err(Error::new(ErrorKind::ProtocolViolation, "request has no message")),
             Err(status) => {
                 let why = unheard(&status, &format!("node {from}"));
-                return Err(Error::new(ErrorKind::SiteUnavailable, format!("a question has not arrived: {why}")));
+                return Err(Error::new(ErrorKind::SiteUnavailable, format!("could not receive request: {why}")));
             }
         };
         match call {
@@ -98,29 +100,30 @@ impl Answering {
         }
     }
 
-    /// Who asks for what, if they may.
+    /// Authenticates and authorizes a request. Returns its sender, service and kind of call.
     fn admit(&self, request: &Request<Incoming>, peer: &Peer) -> Result<(NodeId, Service, Call)> {
-        let from = request.headers().get(identity::HEADER).and_then(Identity::read).ok_or_else(|| {
-            Error::new(ErrorKind::ProtocolViolation, "a request that does not say which node it comes from")
-        })?;
+        let from =
+            request.headers().get(identity::HEADER).and_then(Identity::read).ok_or_else(|| {
+                Error::new(ErrorKind::ProtocolViolation, "request does not identify the sending node")
+            })?;
         peer.is(from.node)?;
         let path = request.uri().path();
         let (service, call) =
-            Call::of(path).ok_or_else(|| Error::unsupported(format!("{path}, of which this node knows nothing")))?;
+            Call::of(path).ok_or_else(|| Error::unsupported(format!("request path {path} is not supported")))?;
         self.own.admits(&from, service)?;
         Ok((from.node, service, call))
     }
 }
 
 fn panicked(panic: &JoinError) -> Error {
-    Error::internal(format!("whoever was asked has panicked: {panic}"))
+    Error::internal(format!("request handler panicked: {panic}"))
 }
 
 fn one(envelope: Envelope) -> impl Stream<Item = Envelope> + Send {
     stream::once(ready(envelope))
 }
 
-/// Has a conversation held. What the answerer says goes into the response, for as long as the other side listens.
+/// Runs a stream handler. Its messages form the response for as long as the client is receiving.
 fn converse(
     holding: BoxFuture<'static, ()>,
     from: NodeId,
@@ -136,7 +139,7 @@ fn converse(
                 end(asked).await;
             }
             Err(error) => {
-                // The other side may still hear why.
+                // The client may still be able to receive the error.
                 let _ = tokio::join!(to.fail(error.clone()), back.fail(error));
                 listening.closed().await;
             }
@@ -144,14 +147,14 @@ fn converse(
         drop(listening);
     };
     let held = ToItsEnd::new(async move {
-        // In this order, so that what was heard is answered at once.
+        // Poll in this order, so that the handler processes a received message immediately.
         tokio::join!(biased; hearing, holding);
     });
     Held { held: Some(held), said: said(incoming).take_until(deaf).boxed() }
 }
 
-/// What is said in a conversation, which goes on whenever somebody wants to hear more: so a question and its answer need no other task than the one that sends them, and no other
-/// thread is woken for them.
+/// The response of a streaming call. Polling it also drives the handler, so a request and its response need no
+/// additional task or thread wakeup.
 struct Held {
     held: Option<ToItsEnd<()>>,
     said: BoxStream<'static, Envelope>,
@@ -168,7 +171,7 @@ impl Stream for Held {
     }
 }
 
-/// Goes on in a task of its own when nobody waits for it any more.
+/// A future that continues in its own task if it is dropped before completion.
 struct ToItsEnd<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
 
 impl<T: Send + 'static> ToItsEnd<T> {
@@ -181,8 +184,8 @@ impl<T: Send + 'static> Future for ToItsEnd<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        // Taken out meanwhile: work that panics is not gone on with.
-        let mut work = self.0.take().expect("polled until it is ready");
+        // Take the future out while polling it, so that it is not spawned after a panic.
+        let mut work = self.0.take().expect("the future is not polled after completion");
         let polled = work.as_mut().poll(cx);
         if polled.is_pending() {
             self.0 = Some(work);
@@ -193,7 +196,7 @@ impl<T: Send + 'static> Future for ToItsEnd<T> {
 
 impl<T: Send + 'static> Drop for ToItsEnd<T> {
     fn drop(&mut self) {
-        // Without a runtime the process is about to end.
+        // Without a runtime the process is exiting.
         if let (Some(work), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             runtime.spawn(work);
         }

@@ -1,18 +1,18 @@
-//! Ends connections whose other end is known to use them no more, long before their silence would say so.
+//! Closes connections that their peer is known to have abandoned, without waiting for the keepalive timeout.
 //!
-//! Invariant: a connection that was made later goes on.
+//! Invariant: connections that are opened after the signal are not affected.
 
 use atoll_model::NodeId;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
-/// Says which nodes have lost the connections that they have made to this one. A clone says the same.
+/// Signals that a node has lost its connections to this one. Clones share the signal.
 #[derive(Clone, Debug, Default)]
 pub struct Severing(Arc<watch::Sender<BTreeMap<NodeId, u64>>>);
 
 impl Severing {
-    /// What a node has begun over connections that there are now has broken off.
+    /// Closes all current connections from a node, and the calls on them.
     pub fn sever(&self, node: NodeId) {
         self.0.send_modify(|times| *times.entry(node).or_default() += 1);
     }
@@ -24,14 +24,14 @@ impl Severing {
     }
 }
 
-/// A connection, as far as that concerns it.
+/// One connection's subscription to the signal.
 pub(super) struct Severed {
     watch: watch::Receiver<BTreeMap<NodeId, u64>>,
     before: BTreeMap<NodeId, u64>,
     whose: Whose,
 }
 
-/// Who has made a connection, since the first request.
+/// The node that opened a connection, set by its first request.
 pub(super) type Whose = Arc<OnceLock<NodeId>>;
 
 impl Severed {
@@ -39,12 +39,12 @@ impl Severed {
         self.whose.clone()
     }
 
-    /// Resolves when the connection is to end.
+    /// Completes when the connection must be closed.
     pub(super) async fn wait(&mut self) {
         let Severed { watch, before, whose } = self;
         let is_over = |times: &BTreeMap<NodeId, u64>| whose.get().is_some_and(|who| times.get(who) > before.get(who));
         if watch.wait_for(is_over).await.is_err() {
-            // Nobody can say so any more.
+            // The signal has been dropped and can no longer fire.
             std::future::pending().await
         }
     }

@@ -1,7 +1,7 @@
-//! Who a node is, proven: mutual TLS with certificates of the cluster's own authority.
+//! Authenticates nodes by mutual TLS, with certificates from the cluster's own authority.
 //!
-//! Invariant: with TLS, a node speaks for the one that its certificate names, and for no other. Certificates are looked at when a connection
-//! is made, and each time: there are no sessions to resume, in which an old certificate would live on.
+//! Invariant: with TLS, a node can act only as the node that its certificate names. Certificates are verified on every
+//! new connection. Session resumption is disabled, because it would extend the life of an old certificate.
 
 use crate::transport::certificates::node_name;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
@@ -18,9 +18,9 @@ use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError, RootCertStore};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-const NEW_CERTIFICATE: &str = "Make the node a new certificate with `atoll cert`.";
+const NEW_CERTIFICATE: &str = "Issue a new certificate for the node with `atoll cert`.";
 
-/// A node's certificate, and the authority that has to have signed those of others.
+/// A node's certificate, and the authority that must have signed those of its peers.
 #[derive(Clone)]
 pub struct PeerTls {
     certificate: CertificateDer<'static>,
@@ -29,10 +29,12 @@ pub struct PeerTls {
 }
 
 impl PeerTls {
-    /// From the authority's certificate, the node's own, and its key, each as PEM.
+    /// Builds the configuration from the authority's certificate, the node's certificate and its key, all in PEM
+    /// format.
     ///
     /// # Errors
-    /// `ConfigurationFile`: one of them cannot be read, they do not fit, or the certificate does not hold, now or at all.
+    /// `ConfigurationFile` if one of them cannot be parsed, they do not match, or the certificate is not currently
+    /// valid.
     pub fn from_pem(ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<PeerTls> {
         let mut roots = RootCertStore::empty();
         for authority in chain(ca, "the authority's certificate")? {
@@ -44,7 +46,7 @@ impl PeerTls {
 
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let verifier = verifier.build().map_err(|error| unusable("the authority's certificate", error))?;
-        // Others would refuse it, one after the other, and say so there.
+        // Fail now. Otherwise every peer would reject the certificate and report that only in its own log.
         verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
             unusable("the node's certificate", fault(&error).unwrap_or_else(|| error.to_string())).hint(NEW_CERTIFICATE)
         })?;
@@ -70,10 +72,10 @@ impl PeerTls {
         Ok(PeerTls { certificate: chain[0].clone(), client: Arc::new(client), server: Arc::new(server) })
     }
 
-    /// Whether the certificate is the one of a node.
+    /// Checks that the certificate belongs to the given node.
     ///
     /// # Errors
-    /// `ConfigurationFile`: it is another's.
+    /// `ConfigurationFile` if it does not.
     pub(super) fn is_of(&self, node: NodeId) -> Result<()> {
         names(&self.certificate, node).map_err(|why| unusable("the node's certificate", why).hint(NEW_CERTIFICATE))
     }
@@ -103,24 +105,24 @@ impl fmt::Debug for PeerTls {
     }
 }
 
-/// The other side of a connection that was taken.
+/// The client of an accepted connection.
 #[derive(Default)]
 pub(super) struct Peer {
-    /// `None` without TLS, where nobody proves anything.
+    /// `None` without TLS, in which case the client is not authenticated.
     certificate: Option<CertificateDer<'static>>,
     proven: OnceLock<NodeId>,
 }
 
 impl Peer {
-    /// Whether it is the node as which it speaks.
+    /// Checks that the client's certificate belongs to the node that it claims to be.
     ///
     /// # Errors
-    /// `InvalidAuthorization`.
+    /// `InvalidAuthorization` if it does not.
     pub fn is(&self, node: NodeId) -> Result<()> {
         match &self.certificate {
             Some(certificate) if self.proven.get() != Some(&node) => {
                 names(certificate, node).map_err(|why| {
-                    let message = format!("a request in the name of node {node} with a certificate that {why}");
+                    let message = format!("request from node {node} has a certificate that {why}");
                     Error::new(ErrorKind::InvalidAuthorization, message).hint(NEW_CERTIFICATE)
                 })?;
                 self.proven.get_or_init(|| node);
@@ -131,45 +133,48 @@ impl Peer {
     }
 }
 
-/// Whether a certificate names a node; if not, what it does instead.
+/// Checks that a certificate names a node. The error describes the problem.
 fn names(certificate: &CertificateDer<'_>, node: NodeId) -> Result<(), String> {
-    let name = ServerName::try_from(node_name(node)).expect("letters, a hyphen and digits");
+    let name = ServerName::try_from(node_name(node)).expect("a node name is a valid DNS name");
     let parsed = ParsedCertificate::try_from(certificate).map_err(|error| error.to_string())?;
     verify_server_name(&parsed, &name).map_err(|error| fault(&error).unwrap_or_else(|| error.to_string()))
 }
 
-/// What is wrong between this node and another, if TLS has found it out, and whose fault it is.
+/// Converts a TLS error to one that states which side's certificate is at fault. Returns `None` for other errors.
 pub(super) fn explain(error: &io::Error, other: &str) -> Option<Error> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     let (message, hint) = match error {
         rustls::Error::AlertReceived(alert) => {
             let why = match alert {
-                AlertDescription::CertificateExpired => "has expired, or does not hold yet",
-                AlertDescription::UnknownCA | AlertDescription::DecryptError => "is not of its authority",
-                _ => return Some(unavailable(format!("{other} refuses this node's certificate: {alert:?}"))),
+                AlertDescription::CertificateExpired => "has expired or is not yet valid",
+                AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+                    "was not issued by that node's authority"
+                }
+                _ => return Some(unavailable(format!("{other} rejected this node's certificate: {alert:?}"))),
             };
-            (format!("{other} refuses this node's certificate, which {why}"), NEW_CERTIFICATE)
+            (format!("{other} rejected this node's certificate, which {why}"), NEW_CERTIFICATE)
         }
-        rustls::Error::NoCertificatesPresented => (format!("{other} presents no certificate"), NEW_CERTIFICATE),
-        rustls::Error::InvalidMessage(_) => {
-            (format!("{other} does not speak TLS"), "Either all nodes of a cluster have certificates, or none.")
-        }
-        _ => (format!("{other} presents a certificate that {}", fault(error)?), NEW_CERTIFICATE),
+        rustls::Error::NoCertificatesPresented => (format!("{other} presented no certificate"), NEW_CERTIFICATE),
+        rustls::Error::InvalidMessage(_) => (
+            format!("{other} does not use TLS"),
+            "Configure certificates either on all nodes of the cluster or on none.",
+        ),
+        _ => (format!("{other} presented a certificate that {}", fault(error)?), NEW_CERTIFICATE),
     };
     Some(unavailable(message).hint(hint))
 }
 
-/// What is wrong with a certificate, as the end of a sentence about it.
+/// Describes a certificate error as a verb phrase, such as "has expired".
 fn fault(error: &rustls::Error) -> Option<String> {
     let rustls::Error::InvalidCertificate(error) = error else { return None };
     Some(match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired".to_owned(),
-        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => "does not hold yet".to_owned(),
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => "is not yet valid".to_owned(),
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is not of the cluster's authority".to_owned()
+            "was not issued by the cluster's authority".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            format!("is not for {}, but for {}", expected.to_str(), presented.join(", "))
+            format!("is not valid for {}, only for {}", expected.to_str(), presented.join(", "))
         }
         other => format!("cannot be used: {other}"),
     })
@@ -178,7 +183,7 @@ fn fault(error: &rustls::Error) -> Option<String> {
 fn chain(pem: &[u8], what: &str) -> Result<Vec<CertificateDer<'static>>> {
     let chain: Vec<_> =
         CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|error| unusable(what, error))?;
-    if chain.is_empty() { Err(unusable(what, "there is none in the file")) } else { Ok(chain) }
+    if chain.is_empty() { Err(unusable(what, "the file contains no certificate")) } else { Ok(chain) }
 }
 
 fn unusable(what: &str, why: impl fmt::Display) -> Error {

@@ -1,6 +1,6 @@
-//! Conditions with subqueries that refer outwards, and the subqueries.
+//! Generates conditions with correlated subqueries.
 //!
-//! The scopes that each function takes are those of the queries around it, the innermost last.
+//! Each function takes the scopes of the enclosing queries, with the innermost last.
 
 use super::super::schema::Schema;
 use super::scope::{Scope, column, from};
@@ -9,7 +9,7 @@ use crate::rng::Rng;
 
 const COMPARE: [&str; 6] = ["=", "<>", "<", "<=", ">", ">="];
 
-/// A condition with subqueries in up to so many levels: one thing to ask, and seldom something beside it.
+/// Generates a condition with subqueries up to `depth` levels deep. It has one main predicate, and rarely a second one.
 pub fn condition(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
     let asked = if depth > 0 { with_subquery(rng, schema, scopes, depth) } else { comparison(rng, scopes) };
     match rng.below(20) {
@@ -21,7 +21,7 @@ pub fn condition(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize)
     }
 }
 
-/// A condition without subqueries.
+/// Generates a condition without subqueries.
 pub fn comparison(rng: &mut Rng, scopes: &[Scope]) -> String {
     let left = column(rng, scopes);
     match rng.below(10) {
@@ -32,7 +32,7 @@ pub fn comparison(rng: &mut Rng, scopes: &[Scope]) -> String {
     }
 }
 
-/// A number.
+/// Generates a numeric expression.
 pub fn operand(rng: &mut Rng, scopes: &[Scope]) -> String {
     match rng.below(20) {
         0 | 1 => value(rng),
@@ -55,7 +55,7 @@ fn with_subquery(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize)
     }
 }
 
-/// FROM and WHERE of a query, and the scopes in it.
+/// Generates the FROM and WHERE clauses of a query, and returns them with the scopes inside it.
 pub fn body(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> (String, Vec<Scope>) {
     let (mut text, scope) = from(rng, schema, scopes, &mut vec![], 3);
     let inner = [scopes, &[scope]].concat();
@@ -66,12 +66,12 @@ pub fn body(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> (
     (format!("FROM {text}"), inner)
 }
 
-/// The innermost scope.
+/// Returns the innermost scope.
 fn own(scopes: &[Scope]) -> &Scope {
     scopes.last().expect("a body has its own scope")
 }
 
-/// A query of one column.
+/// Generates a query with one column.
 fn values(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
     let (body, inner) = body(rng, schema, scopes, depth);
     let column = own(&inner).column(rng);
@@ -84,7 +84,7 @@ fn values(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> Str
     }
 }
 
-/// A query of which only counts whether it has rows.
+/// Generates a query for use in EXISTS.
 fn some_rows(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
     let (body, inner) = body(rng, schema, scopes, depth);
     match rng.below(3) {
@@ -94,7 +94,7 @@ fn some_rows(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> 
     }
 }
 
-/// A query of one value.
+/// Generates a scalar subquery.
 pub fn scalar(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
     let (body, inner) = body(rng, schema, scopes, depth);
     if rng.chance(20) {
@@ -104,7 +104,7 @@ pub fn scalar(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) ->
     }
 }
 
-/// An aggregate over this scope's rows. (One over an outer column alone would belong to the outer query.)
+/// Generates an aggregate over this scope's rows. An aggregate of only outer columns would belong to the outer query.
 pub fn aggregate(rng: &mut Rng, scope: &Scope) -> String {
     let column = scope.column(rng);
     match rng.below(8) {

@@ -1,8 +1,8 @@
-//! Random statements about what names mean: tables whose columns have the same names, joined USING them and NATURAL, with subqueries
-//! that refer outwards, and NULLs, duplicates and empty tables, so that a column taken for another one shows.
+//! Random statements that test name resolution. Tables share column names and are joined with USING and NATURAL, and
+//! subqueries are correlated. NULLs, duplicates and empty tables make a wrongly resolved column visible.
 //!
-//! Every condition is asked for in a SELECT, an UPDATE and a DELETE. A statement asks for little, or its parts would hide each other's
-//! mistakes; and its answer stays determined when parts of it are left out, which finds the part that matters.
+//! Every condition is used in a SELECT, an UPDATE and a DELETE. Statements are small, so that one part cannot hide a
+//! mistake in another. Their results stay deterministic when parts are removed, which allows a failure to be minimized.
 
 mod condition;
 mod scope;
@@ -13,14 +13,14 @@ use crate::rng::Rng;
 use condition::{aggregate, body, condition, operand, scalar};
 use scope::{Scope, alias, from};
 
-/// So few that they meet, and so far apart that they lie in several fragments.
+/// Few enough values that rows match, and spread widely enough to fall into several fragments.
 const VALUES: [i64; 5] = [0, 1, 2, 8, 15];
 
 fn value(rng: &mut Rng) -> String {
     rng.pick(&VALUES).to_string()
 }
 
-/// The program of a seed.
+/// Generates the program for a seed.
 pub fn program(seed: u64) -> Program {
     let mut rng = Rng::new(seed);
     let schema = Schema::of_namesakes(&mut rng);
@@ -35,7 +35,7 @@ pub fn program(seed: u64) -> Program {
     Program { statements, divisible: true }
 }
 
-/// The rows of a table, each by itself, so that those that do not matter can be removed; now and then there are none.
+/// Generates one INSERT per row, so that irrelevant rows can be removed. Occasionally leaves the table empty.
 fn rows(rng: &mut Rng, schema: &Schema, table: usize) -> Vec<Statement> {
     let table = &schema.tables[table];
     let count = if rng.chance(8) { 0 } else { rng.between(1, 9) };
@@ -54,7 +54,7 @@ fn undone(sql: String) -> Statement {
     Statement { undone: true, ..Statement::plain(sql) }
 }
 
-/// A table to change, as the statement names it, and what is in scope then.
+/// Chooses the target table of a statement, and returns its SQL text and scope.
 fn target(rng: &mut Rng, schema: &Schema) -> (String, Scope) {
     let table = rng.pick(&schema.tables);
     let (text, name) = if rng.chance(40) {
@@ -66,12 +66,12 @@ fn target(rng: &mut Rng, schema: &Schema) -> (String, Scope) {
     (text, Scope::of(name, table.columns.iter().map(|c| c.name.clone()).collect()))
 }
 
-/// A column that an UPDATE sets: none of a key.
+/// Chooses a non-key column for an UPDATE to set.
 fn settable(rng: &mut Rng, scope: &Scope) -> String {
     rng.pick(&scope.plain[1..]).clone()
 }
 
-/// One condition: which rows it holds for, what it is for each, and the changes of those it holds for.
+/// Generates four statements with one condition: as a filter, as an output column, in an UPDATE and in a DELETE.
 fn same_condition(rng: &mut Rng, schema: &Schema) -> [Statement; 4] {
     let (table, scope) = target(rng, schema);
     let column = settable(rng, &scope);
@@ -86,7 +86,7 @@ fn same_condition(rng: &mut Rng, schema: &Schema) -> [Statement; 4] {
     ]
 }
 
-/// UPDATE … FROM and DELETE … USING. What a row becomes does not depend on which of the others it meets.
+/// Generates UPDATE … FROM or DELETE … USING. A row's new value does not depend on which other row it joins.
 fn change_beside_others(rng: &mut Rng, schema: &Schema) -> Statement {
     let (table, scope) = target(rng, schema);
     let name = scope.tables[0].0.clone();
@@ -100,7 +100,7 @@ fn change_beside_others(rng: &mut Rng, schema: &Schema) -> Statement {
     })
 }
 
-/// A query over joined tables.
+/// Generates a query over joined tables.
 fn query(rng: &mut Rng, schema: &Schema) -> Statement {
     let depth = rng.between(1, 2) as usize;
     let (body, scopes) = body(rng, schema, &[], depth);
@@ -126,14 +126,14 @@ fn query(rng: &mut Rng, schema: &Schema) -> Statement {
             format!("SELECT {} {body}{by}", items.join(", "))
         }
         6 => {
-            // ORDER BY means the columns of the result, whatever the tables have of the same names.
+            // ORDER BY must resolve to output columns, even if input columns have the same names.
             let (one, other) = *rng.pick(&[("x", "id"), ("id", "ref"), ("ref", "y")]);
             let (a, b) = (scope.column(rng), scope.column(rng));
             let sql = format!("SELECT {a} AS {one}, {b} AS {other} {body} ORDER BY {other}, {one}");
             return Statement { ordered: true, ..Statement::plain(sql) };
         }
         _ => {
-            // GROUP BY means the columns of the tables, whatever the result has of the same names.
+            // GROUP BY must resolve to input columns, even if output columns have the same names.
             let Some(column) = scope.unique(rng) else { return Statement::plain(format!("SELECT * {body}")) };
             format!("SELECT {} AS {column} {body} GROUP BY {column}", aggregate(rng, scope))
         }
@@ -141,7 +141,7 @@ fn query(rng: &mut Rng, schema: &Schema) -> Statement {
     Statement::plain(sql)
 }
 
-/// A query where WITH has given a table's name to something else.
+/// Generates a query in which a WITH query shadows a table.
 fn query_of_hidden_table(rng: &mut Rng, schema: &Schema) -> Statement {
     let (mut schema, at) = (schema.clone(), rng.below(schema.tables.len()));
     schema.tables[at].columns.truncate(2);

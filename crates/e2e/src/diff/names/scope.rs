@@ -1,26 +1,27 @@
-//! What names mean in a query, by PostgreSQL's rules, and the FROM that gives them their meaning.
+//! Name resolution by PostgreSQL's rules, and generation of the FROM clauses that define the names.
 //!
-//! Invariant: a name that comes from here means one column where it is put. (What names mean that do not, is an error of any server.)
+//! Invariant: every generated name resolves to exactly one column where it is used. An ambiguous name is an error on
+//! any server.
 
 use super::super::schema::Schema;
 use crate::rng::Rng;
 
-/// The tables in one FROM.
+/// The tables in one FROM clause.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    /// By which name each table goes, and its columns.
+    /// Each table's name or alias, and its columns.
     pub tables: Vec<(String, Vec<String>)>,
-    /// The columns as `SELECT *` has them: one of those that USING merges. They can be named without a table.
+    /// The columns that `SELECT *` returns, with those merged by USING listed once. They can be used unqualified.
     pub plain: Vec<String>,
 }
 
 impl Scope {
-    /// A single table.
+    /// Returns the scope of a single table.
     pub fn of(name: String, columns: Vec<String>) -> Self {
         Scope { plain: columns.clone(), tables: vec![(name, columns)] }
     }
 
-    /// Both, with nothing merged.
+    /// Combines two scopes without merging any columns.
     pub fn beside(&self, other: &Scope) -> Self {
         Scope { tables: [&*self.tables, &other.tables].concat(), plain: [&*self.plain, &other.plain].concat() }
     }
@@ -29,7 +30,7 @@ impl Scope {
         self.plain.iter().filter(|c| *c == column).count() == 1
     }
 
-    /// A column that can be named alone, if there is one.
+    /// Chooses a column that is unambiguous without a table name, if there is one.
     pub fn unique(&self, rng: &mut Rng) -> Option<String> {
         self.unique_in(rng, self)
     }
@@ -39,12 +40,12 @@ impl Scope {
         (!unique.is_empty()).then(|| (*rng.pick(&unique)).clone())
     }
 
-    /// A column, with its table or alone.
+    /// Chooses a column, qualified or unqualified.
     pub fn column(&self, rng: &mut Rng) -> String {
         self.column_in(rng, self)
     }
 
-    /// A column as it is named where more can be seen than this.
+    /// Chooses a column and names it so that it is unambiguous in the larger scope `seen`.
     fn column_in(&self, rng: &mut Rng, seen: &Scope) -> String {
         if rng.chance(50)
             && let Some(column) = self.unique_in(rng, seen)
@@ -55,7 +56,7 @@ impl Scope {
         format!("{table}.{}", rng.pick(columns))
     }
 
-    /// Whether a name ends here, so that it means nothing further out.
+    /// Returns true if this scope defines the name, and so hides it in outer scopes.
     fn catches(&self, name: &str) -> bool {
         match name.split_once('.') {
             Some((table, _)) => self.tables.iter().any(|(t, _)| t == table),
@@ -64,7 +65,7 @@ impl Scope {
     }
 }
 
-/// A column of the innermost scope, which is the last one, or of those around it.
+/// Chooses a column from the innermost scope, which is the last, or from an enclosing one.
 pub fn column(rng: &mut Rng, scopes: &[Scope]) -> String {
     let innermost = scopes.len() - 1;
     for _ in 0..20 {
@@ -80,7 +81,7 @@ pub fn column(rng: &mut Rng, scopes: &[Scope]) -> String {
     scopes[innermost].column(rng)
 }
 
-/// A name for a table, also one that a column has, or another table.
+/// Chooses an unused alias, which may equal the name of a column or of another table.
 pub fn alias(rng: &mut Rng, used: &mut Vec<String>) -> String {
     loop {
         let alias = *rng.pick(&["a", "b", "c", "x", "id", "t0", "t1", "t2"]);
@@ -91,7 +92,7 @@ pub fn alias(rng: &mut Rng, used: &mut Vec<String>) -> String {
     }
 }
 
-/// A table, also one whose columns have changed their names.
+/// Generates a FROM item, possibly with renamed columns.
 fn item(rng: &mut Rng, schema: &Schema, used: &mut Vec<String>) -> (String, Scope) {
     let table = rng.pick(&schema.tables);
     let name = &table.name;
@@ -104,7 +105,7 @@ fn item(rng: &mut Rng, schema: &Schema, used: &mut Vec<String>) -> (String, Scop
     let alias = alias(rng, used);
     match way {
         17 => {
-            // Without the last ones, the list is shorter than the table.
+            // The column alias list may be shorter than the table's column list.
             let renamed = [&["ref".to_owned(), "id".to_owned()], &columns[2..]].concat();
             let listed = if rng.chance(50) { renamed.len() } else { 2 };
             (format!("{name} AS {alias} ({})", renamed[..listed].join(", ")), Scope::of(alias, renamed))
@@ -119,8 +120,8 @@ fn item(rng: &mut Rng, schema: &Schema, used: &mut Vec<String>) -> (String, Scop
     }
 }
 
-/// What stands behind FROM: at most so many tables, joined; and their scope. `used` are names that tables have already, `outer` the
-/// scopes around it.
+/// Generates a FROM clause that joins at most `max_tables` tables, and returns it with its scope. `used` holds the
+/// table names already taken, and `outer` the enclosing scopes.
 pub fn from(rng: &mut Rng, schema: &Schema, outer: &[Scope], used: &mut Vec<String>, most: usize) -> (String, Scope) {
     let (mut text, mut scope) = item(rng, schema, used);
     for joined in 1..most {
@@ -152,7 +153,7 @@ fn join(rng: &mut Rng, outer: &[Scope], (left, a): (String, Scope), (right, b): 
             }
             format!("{left} {kind} {right} USING ({})", merged.join(", "))
         }
-        // NATURAL takes all names that both have, none of which may be there twice.
+        // NATURAL joins on all common names, none of which may be ambiguous.
         5 | 6 if merged.len() == shared.len() => format!("{left} NATURAL {kind} {right}"),
         7 => {
             merged.clear();
@@ -161,7 +162,7 @@ fn join(rng: &mut Rng, outer: &[Scope], (left, a): (String, Scope), (right, b): 
         _ => {
             merged.clear();
             let mut on = format!("{} = {}", a.column_in(rng, &both), b.column_in(rng, &both));
-            // FULL JOIN takes equalities alone in PostgreSQL.
+            // PostgreSQL supports FULL JOIN only with equality conditions.
             if kind != "FULL JOIN" && rng.chance(30) {
                 let scopes = [outer, std::slice::from_ref(&both)].concat();
                 on = format!("{on} AND {}", super::condition::comparison(rng, &scopes));

@@ -47,11 +47,11 @@ fn exits_with(code: i32, command: Child) -> io::Result<String> {
     Ok(text)
 }
 
-/// Waits until a node gives SQL clients this reason, and returns its response to `/ready`.
+/// Waits until a node rejects SQL clients with `reason`, and returns its response to `/ready`.
 fn waits(cluster: &Cluster, id: usize, reason: &str) -> io::Result<String> {
     let (node, began) = (cluster.node(id), Instant::now());
     while !node.connect().is_err_and(|error| error.sqlstate() == Some("57P03") && error.to_string().contains(reason)) {
-        assert!(began.elapsed() < PATIENCE, "node {id} does not say {reason:?}");
+        assert!(began.elapsed() < PATIENCE, "node {id} did not report {reason:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(node.get("/health")?.0, 200);
@@ -102,7 +102,7 @@ fn a_founder_with_a_new_disk_rejoins_and_init_changes_nothing() -> TestResult {
     cluster.launch(1)?;
     waits(&cluster, 1, NO_CLUSTER)?;
     exits_with(1, start_init(&join, "0")?)?;
-    // The node checks its own join list, whatever list the command has.
+    // The node checks its own join list, regardless of the list passed to the command.
     exits_with(1, start_init(&host_name(&cluster, 1), "0")?)?;
 
     cluster.launch(2)?;
@@ -151,7 +151,7 @@ fn a_configuration_error_ends_a_node_that_has_waited() -> TestResult {
     waits(&twin, 1, NO_CLUSTER)?;
     cluster.launch(1)?;
     assert!(!twin.ended(1)?);
-    twin.says(1, &["cannot start", "node 1 of this cluster is alive at"])?;
+    twin.says(1, &["cannot start", "node 1 of this cluster is already running at"])?;
     Ok(())
 }
 

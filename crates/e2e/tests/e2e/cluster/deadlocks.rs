@@ -1,11 +1,12 @@
-//! Deadlocks that no node sees by itself.
+//! Tests for distributed deadlocks, which no single node can detect.
 
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::Server as _;
 use std::time::Instant;
 
-/// Two nodes each run a transaction of two statements; neither begins the second before both have done the first. How each ended: `None`, or its SQLSTATE.
+/// Runs a two-statement transaction on each of two nodes. Both first statements finish before either second statement
+/// starts. Returns each transaction's SQLSTATE, or `None` if it committed.
 fn at_cross_purposes(cluster: &Cluster, statements: [[&str; 2]; 2]) -> Vec<Option<String>> {
     let (barrier, began) = (std::sync::Barrier::new(2), Instant::now());
     let run = |node: usize, [first, second]: [&str; 2]| {
@@ -19,7 +20,7 @@ fn at_cross_purposes(cluster: &Cluster, statements: [[&str; 2]; 2]) -> Vec<Optio
     };
     let ended = std::thread::scope(|scope| {
         let both = [(1, statements[0]), (2, statements[1])].map(|(node, both)| scope.spawn(move || run(node, both)));
-        both.map(|thread| thread.join().expect("a client does not panic"))
+        both.map(|thread| thread.join().expect("client thread should not panic"))
     });
     let sqlstate = |error: atoll_e2e::wire::Error| error.sqlstate().unwrap_or("lost").to_owned();
     let ended = ended.into_iter().map(|ended| ended.err().map(sqlstate)).collect();
@@ -27,14 +28,14 @@ fn at_cross_purposes(cluster: &Cluster, statements: [[&str; 2]; 2]) -> Vec<Optio
     ended
 }
 
-/// Two transactions of different nodes wait for each other, at rows of a third place and a fourth, and at tables: one of them gives up soon.
+/// Two transactions on different nodes wait for each other's row or table locks. Exactly one of them is aborted.
 #[test]
 fn a_deadlock_between_nodes_ends() -> TestResult {
     let cluster = Cluster::start(3);
     let mut client = cluster.node(3).connect()?;
     for (table, node) in [("a", 1), ("b", 3)] {
         let site = client.query(&format!("SELECT name FROM atoll.sites WHERE node = {node}"))?;
-        let site = site.scalar().ok_or("a node without a site")?.to_owned();
+        let site = site.scalar().ok_or("node has no site")?.to_owned();
         client.query(&format!("CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH (sites = '{site}')"))?;
         client.query(&format!("INSERT INTO {table} VALUES (1, 0)"))?;
     }

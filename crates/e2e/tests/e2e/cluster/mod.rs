@@ -1,6 +1,8 @@
-//! A cluster of processes is one database: any node takes clients, and any node may die or stand still.
+//! Tests that a cluster of processes behaves as one database: every node accepts clients, and any node may crash or
+//! pause.
 //!
-//! `ATOLL_CLUSTER_SECONDS` bounds the time of the test that kills nodes, `ATOLL_CLUSTER_SEED` repeats its choices (not the moments).
+//! `ATOLL_CLUSTER_SECONDS` sets the duration of the test that kills nodes. `ATOLL_CLUSTER_SEED` reproduces its random
+//! choices, but not its timing.
 
 mod bootstrap;
 mod deadlocks;
@@ -18,7 +20,7 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 const CLIENTS: i64 = 4;
 
-/// Works at whichever node takes the client, and goes to another when that is over.
+/// Runs transfers on any node that accepts the connection, and reconnects when the connection is lost.
 fn work(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(), atoll_e2e::wire::Error> {
     while !stop.load(Ordering::Relaxed) {
         teller.work(cluster, stop)?;
@@ -27,7 +29,7 @@ fn work(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(),
     Ok(())
 }
 
-/// Has so many clients work for a while, each told its number, from 0, and when to stop.
+/// Runs `clients` threads for the duration `time`. Each thread receives its zero-based index and a stop flag.
 fn side_by_side<T: Send>(
     clients: usize,
     time: Duration,
@@ -38,12 +40,12 @@ fn side_by_side<T: Send>(
         let workers: Vec<_> = (0..clients).map(|n| scope.spawn(move || work(n, stop))).collect();
         std::thread::sleep(time);
         stop.store(true, Ordering::Relaxed);
-        workers.into_iter().map(|worker| worker.join().expect("a client does not panic")).collect()
+        workers.into_iter().map(|worker| worker.join().expect("client thread should not panic")).collect()
     })
 }
 
-/// Everybody works; meanwhile something happens to the cluster, and then they go on for a while. The longest time between two
-/// acknowledged writes of one more client.
+/// Injects a fault while the workload runs, and keeps the workload running for a few more seconds. Returns the longest
+/// interval between two acknowledged writes of a separate probe client.
 fn through(
     cluster: &Cluster,
     tellers: &mut [Teller],
@@ -60,19 +62,20 @@ fn through(
         std::thread::sleep(Duration::from_secs(4));
         stop.store(true, Ordering::Relaxed);
         for worker in workers {
-            worker.join().expect("a client does not panic")?;
+            worker.join().expect("client thread should not panic")?;
         }
         happened?;
         let sums: Vec<usize> = readers
             .into_iter()
-            .map(|reader| reader.join().expect("a reader does not panic"))
+            .map(|reader| reader.join().expect("reader thread should not panic"))
             .collect::<Result<_, String>>()?;
-        println!("sums read at each node, all of them right: {sums:?}");
-        Ok(prober.join().expect("the prober does not panic"))
+        println!("correct sums read on each node: {sums:?}");
+        Ok(prober.join().expect("probe thread should not panic"))
     })
 }
 
-/// Reads all accounts at one node, again and again: their sum never changes, whoever moves money meanwhile. How often that was seen.
+/// Repeatedly sums all accounts on one node and checks that concurrent transfers never change the total. Returns the
+/// number of successful reads.
 fn sums(cluster: &Cluster, id: usize, stop: &AtomicBool) -> Result<usize, String> {
     let (mut seen, mut client) = (0, None);
     while !stop.load(Ordering::Relaxed) {
@@ -89,14 +92,15 @@ fn sums(cluster: &Cluster, id: usize, stop: &AtomicBool) -> Result<usize, String
             Ok((now, sum)) if sum == Some(TOTAL.to_string()) => {
                 (seen, client) = (seen + 1, Some(now));
             }
-            Ok((_, sum)) => return Err(format!("node {id} has read a sum of {sum:?}, not {TOTAL}")),
+            Ok((_, sum)) => return Err(format!("node {id} read a sum of {sum:?} instead of {TOTAL}")),
             Err(_) => std::thread::sleep(Duration::from_millis(20)),
         }
     }
     Ok(seen)
 }
 
-/// Writes one row after the other, and connects again whenever that fails.
+/// Updates the probe row repeatedly, reconnecting after each failure. Returns the longest interval between successful
+/// writes.
 fn longest_gap(cluster: &Cluster, stop: &AtomicBool) -> Duration {
     let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
     let mut client = None;
@@ -127,7 +131,7 @@ fn any_node_takes_clients_and_shows_the_same() -> TestResult {
     let cluster = Cluster::start(3);
     let sites = cluster.node(1).connect()?.query("SELECT name, node FROM atoll.sites ORDER BY node")?.rows;
     assert_eq!(sites.len(), 3, "{sites:?}");
-    // A table without a word on where it is lies at all nodes.
+    // A table without placement options is distributed over all nodes.
     cluster.node(2).connect()?.query("CREATE TABLE t (id int PRIMARY KEY, at text)")?;
     let fragments = "SELECT count(DISTINCT site) FROM atoll.replicas WHERE table_name = 't'";
     assert_eq!(cluster.node(3).connect()?.query(fragments)?.scalar(), Some("3"));
@@ -141,26 +145,26 @@ fn any_node_takes_clients_and_shows_the_same() -> TestResult {
         let mut client = cluster.node(id).connect()?;
         let each = client.query("SELECT at, count(*) FROM t GROUP BY at ORDER BY at")?.rows;
         assert_eq!(each.len(), 3);
-        let error = client.query("INSERT INTO t VALUES (150, 'twice')").expect_err("a key that there is");
+        let error = client.query("INSERT INTO t VALUES (150, 'twice')").expect_err("duplicate key should be rejected");
         assert_eq!(error.sqlstate(), Some("23505"));
     }
     Ok(())
 }
 
-/// Definitions and numbers are one for all nodes, also while all of them write.
+/// Distributed commits get timestamps in commit order, whichever node runs them.
 #[test]
 fn commits_over_nodes_have_timestamps_in_their_order() -> TestResult {
     let cluster = Cluster::start(3);
     cluster.connect()?.query("CREATE TABLE t (id int PRIMARY KEY)")?;
     let mut clients = (1..=3).map(|id| cluster.node(id).connect()).collect::<Result<Vec<_>, _>>()?;
     let mut next = 0;
-    // Ten rows each time, so that every node has some of them.
+    // Insert ten rows at a time so that each transaction spans all nodes.
     let mut commit_at = |client: &mut atoll_e2e::wire::Client| {
         next += 10;
         client.query(&format!("INSERT INTO t SELECT g FROM generate_series({next}, {next} + 9) g"))
     };
     let log = "FROM atoll.transactions_log WHERE commit_timestamp IS NOT NULL";
-    // Nodes that have just come together choose who gives timestamps first.
+    // A newly formed cluster must first elect the node that issues timestamps.
     let began = Instant::now();
     while cluster.connect()?.query(&format!("SELECT count(*) {log}"))?.scalar() == Some("0") {
         assert!(began.elapsed() < Duration::from_secs(30), "no commit has a timestamp");
@@ -172,7 +176,7 @@ fn commits_over_nodes_have_timestamps_in_their_order() -> TestResult {
     for turn in &turns {
         commit_at(&mut clients[*turn])?;
     }
-    // A commit is in the log when its decision is forgotten, which is a moment later.
+    // A commit appears in the log only after its decision record is removed, which happens shortly afterwards.
     std::thread::sleep(Duration::from_millis(500));
     let node = "substring(transaction_name FROM '^atoll_[^_]+_([0-9]+)')";
     let order = format!("SELECT {node} {log} AND commit_timestamp > {before} ORDER BY commit_timestamp");
@@ -193,7 +197,7 @@ fn tables_change_while_every_node_writes() -> TestResult {
             while !stop.load(Ordering::Relaxed) {
                 match client.query(&format!("INSERT INTO t (at) VALUES ({id}), ({id})")) {
                     Ok(_) => written += 2,
-                    // Its definition has changed in the middle.
+                    // The table's schema changed during the statement.
                     Err(error) if error.sqlstate() == Some("40001") => {}
                     Err(error) => return Err(format!("node {id}: {error}")),
                 }
@@ -204,18 +208,18 @@ fn tables_change_while_every_node_writes() -> TestResult {
         let changed: TestResult = (1..=6).try_for_each(|n| {
             let mut client = cluster.node(1 + n % 3).connect()?;
             client.query(&format!("ALTER TABLE t ADD COLUMN c{n} int DEFAULT {n}"))?;
-            // Whoever asks next, anywhere, sees it.
+            // The next statement sees the new column, even on another node.
             cluster.node(1 + (n + 1) % 3).connect()?.query(&format!("SELECT c{n} FROM t LIMIT 1"))?;
             std::thread::sleep(Duration::from_millis(100));
             Ok(())
         });
         stop.store(true, Ordering::Relaxed);
         let written: Result<Vec<usize>, String> =
-            writers.into_iter().map(|writer| writer.join().expect("a writer does not panic")).collect();
+            writers.into_iter().map(|writer| writer.join().expect("writer thread should not panic")).collect();
         changed?;
         Ok::<_, Box<dyn std::error::Error>>(written?)
     })?;
-    println!("rows written at each node: {written:?}");
+    println!("rows written on each node: {written:?}");
     assert!(written.iter().all(|rows| *rows > 0), "{written:?}");
     let count = cluster.node(3).connect()?.query("SELECT count(DISTINCT id), count(*), sum(c6) / 6 FROM t")?.rows;
     let all = Some(written.iter().sum::<usize>().to_string());
@@ -223,7 +227,8 @@ fn tables_change_while_every_node_writes() -> TestResult {
     Ok(())
 }
 
-/// Rows and those that they refer to lie at different nodes, and come and go at all of them: no row is left without its parent.
+/// Parent and child rows are stored on different nodes, and all nodes insert and delete them concurrently. No child row
+/// may be orphaned.
 #[test]
 fn foreign_keys_hold_between_nodes() -> TestResult {
     let cluster = Cluster::start(3);
@@ -247,14 +252,14 @@ fn foreign_keys_hold_between_nodes() -> TestResult {
             };
             match client.query(&sql) {
                 Ok(_) => done[0] += 1,
-                // Refused by the key, or in the way of somebody else.
+                // A foreign key violation, or a conflict with another transaction.
                 Err(error) if matches!(error.sqlstate(), Some("23503" | "40001" | "40P01")) => done[1] += 1,
                 Err(error) => return Err(error),
             }
         }
         Ok(done)
     })?;
-    println!("done and refused by each client: {done:?}");
+    println!("successful and failed statements per client: {done:?}");
     assert!(done.iter().all(|[done, _]| *done > 10) && done.iter().any(|[_, refused]| *refused > 0), "{done:?}");
     for table in ["kept", "gone"] {
         let orphans = format!("SELECT count(*) FROM {table} WHERE parent NOT IN (SELECT id FROM parents)");
@@ -263,7 +268,7 @@ fn foreign_keys_hold_between_nodes() -> TestResult {
     Ok(())
 }
 
-/// Statements that look for their rows at one copy, and lock them at another first.
+/// Covers statements that find their rows on one replica but lock them on another replica first.
 #[test]
 fn no_update_is_lost_between_copies() -> TestResult {
     let cluster = Cluster::start(3);
@@ -281,7 +286,7 @@ fn no_update_is_lost_between_copies() -> TestResult {
         }
         Ok(done)
     })?;
-    println!("updates of each client: {done:?}");
+    println!("updates per client: {done:?}");
     assert!(done.iter().all(|done| *done > 0), "{done:?}");
     let counted = client.query("SELECT min(n) || ' ' || max(n) FROM counters")?;
     let all: usize = done.iter().sum();
@@ -289,7 +294,7 @@ fn no_update_is_lost_between_copies() -> TestResult {
     Ok(())
 }
 
-/// A node is taken in, gets its part, and leaves again, while others write; no transaction fails for that.
+/// A node is added, receives its share of the data and is removed again. No concurrent write may fail.
 #[test]
 fn data_moves_to_a_new_node_and_away_from_it() -> TestResult {
     let mut cluster = Cluster::start(3);
@@ -297,7 +302,9 @@ fn data_moves_to_a_new_node_and_away_from_it() -> TestResult {
     client.query("CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL) WITH (fragments = 12)")?;
     client.query("INSERT INTO t SELECT g, 0 FROM generate_series(1, 30000) g")?;
     cluster.add()?;
-    let again = client.query(&format!("ADD NODE '{}'", cluster.node(4).peers_address())).expect_err("it is a member");
+    let again = client
+        .query(&format!("ADD NODE '{}'", cluster.node(4).peers_address()))
+        .expect_err("node should already be a member");
     assert_eq!(again.sqlstate(), Some("42710"), "{again}");
     let at_each = "SELECT coalesce(sum(CASE WHEN s.node = 4 THEN 1 ELSE 0 END), 0), count(*)
                    FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site WHERE r.table_name = 't'";
@@ -318,7 +325,7 @@ fn data_moves_to_a_new_node_and_away_from_it() -> TestResult {
             let began = Instant::now();
             client.query("REBALANCE")?;
             let there = client.query(at_each)?.rows;
-            println!("rebalanced after {:?}: {there:?} fragments at node 4", began.elapsed());
+            println!("rebalanced after {:?}: {there:?} fragments on node 4", began.elapsed());
             assert_eq!(there, [[Some("3".to_owned()), Some("12".to_owned())]]);
             client.query("REMOVE NODE 4")?;
             let left = client.query("SELECT node FROM atoll.nodes ORDER BY node")?.rows;
@@ -327,21 +334,22 @@ fn data_moves_to_a_new_node_and_away_from_it() -> TestResult {
         })();
         stop.store(true, Ordering::Relaxed);
         let done: Result<Vec<usize>, String> =
-            writers.into_iter().map(|writer| writer.join().expect("a writer does not panic")).collect();
+            writers.into_iter().map(|writer| writer.join().expect("writer thread should not panic")).collect();
         moved?;
         Ok::<_, Box<dyn std::error::Error>>(done?)
     })?;
-    println!("updates meanwhile at each node: {updates:?}");
+    println!("concurrent updates on each node: {updates:?}");
     let sum = client.query("SELECT sum(n), count(*) FROM t")?.rows;
     assert_eq!(sum, [vec![Some(updates.iter().sum::<usize>().to_string()), Some("30000".to_owned())]]);
-    // It still runs.
+    // The removed node's process is still running.
     cluster.says(4, &["was removed from the cluster"])?;
-    let refused = cluster.node(4).connect().expect_err("it is no member");
-    assert!(refused.to_string().contains("does not belong to the cluster any more"), "{refused}");
+    let refused = cluster.node(4).connect().expect_err("removed node should reject connections");
+    assert!(refused.to_string().contains("is no longer a member of the cluster"), "{refused}");
     Ok(())
 }
 
-/// Without a majority a node goes on with what lies at it alone, and says of the rest why not. Nothing of that is lost when the others are back.
+/// Without a majority, a node keeps serving the data that only it stores, and returns an error for other data. Its
+/// writes are preserved when the other nodes return.
 #[test]
 fn a_node_left_alone_serves_what_only_it_has() -> TestResult {
     let mut cluster = Cluster::start(3);
@@ -350,12 +358,12 @@ fn a_node_left_alone_serves_what_only_it_has() -> TestResult {
     client.query("INSERT INTO t SELECT g, 0 FROM generate_series(1, 300) g")?;
     client.query("CREATE TABLE copied (id int PRIMARY KEY) WITH (fragments = 1, replicas = 3, replication = 'all', on_replica_down = 'catch_up')")?;
     client.query("INSERT INTO copied VALUES (1)")?;
-    // A node that has only just heard of a new table does not know yet that it would hear of the next change.
+    // Right after a catalog change, a node cannot yet be sure that it would be notified of the next one.
     std::thread::sleep(Duration::from_secs(3));
     [2, 3].into_iter().for_each(|id| cluster.kill(id));
-    cluster.eventually("the node goes on by itself", |client| {
-        let refused = client.query("CREATE TABLE u (id int)").expect_err("it takes a majority");
-        Ok(refused.to_string().contains("neither the catalog nor sequences change"))
+    cluster.eventually("the node enters minority mode", |client| {
+        let refused = client.query("CREATE TABLE u (id int)").expect_err("DDL should require a majority");
+        Ok(refused.to_string().contains("cannot change the catalog or sequences"))
     })?;
 
     let (mut served, began) = (0, Instant::now());
@@ -372,15 +380,15 @@ fn a_node_left_alone_serves_what_only_it_has() -> TestResult {
             Err(error) => assert_eq!(error.sqlstate(), Some("08006"), "row {id}: {error}"),
         }
     }
-    println!("{served} of 400 rows were written by the node alone in {:?}", began.elapsed());
+    println!("the isolated node wrote {served} of 400 rows in {:?}", began.elapsed());
     assert!((50..300).contains(&served), "{served}");
     for whole in ["SELECT count(*) FROM t", "SELECT id FROM copied"] {
-        let error = client.query(whole).expect_err("others may have changed it");
+        let error = client.query(whole).expect_err("read should fail because other nodes may have changed the data");
         assert_eq!(error.sqlstate(), Some("08006"), "{whole}: {error}");
     }
 
     [2, 3].into_iter().try_for_each(|id| cluster.launch(id))?;
-    cluster.eventually("all nodes go on together", |client| {
+    cluster.eventually("the cluster recovers", |client| {
         Ok(client.query("SELECT sum(n) FROM t")?.scalar() == Some(served.to_string().as_str()))
     })?;
     cluster.node(2).connect()?.query("CREATE TABLE u (id int)")?;
@@ -388,7 +396,8 @@ fn a_node_left_alone_serves_what_only_it_has() -> TestResult {
     Ok(())
 }
 
-/// Each node changes definitions, the next one writes, and the third reads over all places.
+/// Runs DDL on one node, inserts on the next, and updates and joins the distributed table on the third. Each node takes
+/// every role in turn.
 fn work_together(cluster: &Cluster) -> TestResult {
     let mut clients = (1..=3).map(|id| cluster.node(id).connect()).collect::<Result<Vec<_>, _>>()?;
     for _ in 0..clients.len() {
@@ -405,8 +414,9 @@ fn work_together(cluster: &Cluster) -> TestResult {
     Ok(())
 }
 
-/// As for another version: one node after the other is stopped and started again. Those who work at the others wait for a moment, and lose at most the statement that was
-/// under way when another node began to coordinate; their sessions go on. All begin with the version that `ATOLL_TEST_EARLIER` names, if it does.
+/// Simulates a rolling upgrade by restarting one node at a time. Sessions on the other nodes pause briefly but stay
+/// open. Each loses at most the statement that was running when the coordinator changed. If `ATOLL_TEST_EARLIER` is
+/// set, all nodes start with the version that it names.
 #[test]
 fn nodes_are_restarted_in_turn() -> TestResult {
     let mut cluster = Cluster::start_earlier(3);
@@ -438,17 +448,18 @@ fn nodes_are_restarted_in_turn() -> TestResult {
             std::thread::sleep(Duration::from_secs(1));
             stop.store(true, Ordering::Relaxed);
             let written: Result<Vec<_>, String> =
-                writers.into_iter().map(|writer| writer.join().expect("a writer does not panic")).collect();
+                writers.into_iter().map(|writer| writer.join().expect("writer thread should not panic")).collect();
             restarted?;
             Ok::<_, Box<dyn std::error::Error>>(written?)
         })?;
-        println!("node {id} was restarted; writes at the others, and the longest pause: {written:?}");
+        println!("restarted node {id}; writes and longest pause on the other nodes: {written:?}");
         work_together(&cluster)?;
     }
     Ok(())
 }
 
-/// A node that will not come back is taken out: what it had copies of gets others. It stays as long as there is something that only it has.
+/// Removing a permanently failed node recreates its replicas on other nodes. The removal is rejected while the node has
+/// the only replica of any fragment.
 #[test]
 fn a_node_that_is_gone_for_good_is_removed() -> TestResult {
     let mut cluster = Cluster::start(3);
@@ -457,16 +468,16 @@ fn a_node_that_is_gone_for_good_is_removed() -> TestResult {
     client.query(&format!("CREATE TABLE copied (id int PRIMARY KEY) PARTITION BY HASH (id) WITH ({copies})"))?;
     client.query("INSERT INTO copied SELECT generate_series(1, 1000)")?;
     let site = client.query("SELECT name FROM atoll.sites WHERE node = 3")?;
-    let site = site.scalar().ok_or("a node without a site")?.to_owned();
+    let site = site.scalar().ok_or("node has no site")?.to_owned();
     client.query(&format!("CREATE TABLE single (id int PRIMARY KEY) WITH (sites = '{site}')"))?;
     cluster.kill(3);
-    cluster.eventually("the node is known to be down", |client| {
+    cluster.eventually("the node is reported as down", |client| {
         Ok(client.query("SELECT state FROM atoll.nodes WHERE node = 3")?.scalar() == Some("down"))
     })?;
-    let refused = client.query("REMOVE NODE 3").expect_err("it has the only copy of a table");
+    let refused = client.query("REMOVE NODE 3").expect_err("node has the only replica of a table");
     println!("{refused}");
     client.query("DROP TABLE single")?;
-    // Nobody needs it for anything new.
+    // New tables do not depend on the failed node.
     client.query("CREATE TABLE made_meanwhile (id int)")?;
     client.query("INSERT INTO made_meanwhile VALUES (1)")?;
     let began = Instant::now();
@@ -478,7 +489,7 @@ fn a_node_that_is_gone_for_good_is_removed() -> TestResult {
     assert_eq!(client.query("SELECT count(*) FROM atoll.nodes")?.scalar(), Some("2"));
     assert_eq!(client.query("SELECT count(*), sum(id) FROM copied")?.rows[0][1].as_deref(), Some("500500"));
     assert_eq!(client.query("SELECT site, problem FROM atoll.in_doubt")?.rows, Vec::<Vec<_>>::new());
-    // Another machine takes its number.
+    // A new machine can reuse the node ID.
     cluster.begin_anew(3)?;
     client.query("REBALANCE")?;
     let there = "SELECT count(*) > 0 FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site WHERE s.node = 3";
@@ -499,14 +510,12 @@ fn nodes_may_die_under_load() -> TestResult {
     while round < 3 || began.elapsed() < time {
         round += 1;
         let coordinator = cluster.coordinator()?;
-        // The coordinator every other time.
+        // Kill the coordinator in every other round.
         let victim = if round % 2 == 1 { coordinator } else { rng.between(1, 3) as usize };
         let gap = through(&cluster, &mut tellers, || cluster.signal(victim, "-KILL"))?;
-        println!(
-            "round {round}: node {victim} killed, the coordinator was {coordinator}; writes stood still for {gap:?}"
-        );
+        println!("round {round}: killed node {victim} (coordinator: {coordinator}); writes stalled for {gap:?}");
         cluster.kill(victim);
-        cluster.eventually("writes go on", |client| {
+        cluster.eventually("writes resume", |client| {
             client.query("UPDATE probe SET n = n + 1 WHERE id = 1").map(|_| true)
         })?;
         cluster.restart(victim)?;
@@ -514,7 +523,7 @@ fn nodes_may_die_under_load() -> TestResult {
     }
     let acknowledged: usize = tellers.iter().map(Teller::acknowledged).sum();
     println!("{round} nodes killed, {acknowledged} transfers acknowledged");
-    assert!(acknowledged > 20 * round, "hardly any load");
+    assert!(acknowledged > 20 * round, "too few transfers were acknowledged");
     Ok(())
 }
 
@@ -532,7 +541,7 @@ fn nodes_that_stood_still_change_nothing_when_they_go_on() -> TestResult {
             std::thread::sleep(Duration::from_secs(3));
             cluster.signal(victim, "-CONT")
         })?;
-        println!("node {victim} stood still for 3 s, the coordinator was {coordinator}; writes did for {gap:?}");
+        println!("paused node {victim} for 3 s (coordinator: {coordinator}); writes stalled for {gap:?}");
         settle(&cluster, &tellers)?;
     }
     Ok(())
@@ -546,7 +555,7 @@ fn all_nodes_may_die_at_once() -> TestResult {
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, 11)).collect();
     through(&cluster, &mut tellers, || (1..=3).try_for_each(|id| cluster.signal(id, "-KILL")))?;
     (1..=3).for_each(|id| cluster.kill(id));
-    // Of one alone nobody gets an answer.
+    // Launch the nodes without waiting for each, because a single node cannot serve clients without a majority.
     (1..=3).try_for_each(|id| cluster.launch(id))?;
     Ok(settle(&cluster, &tellers)?)
 }

@@ -1,4 +1,4 @@
-//! Counters, sets and siblings as columns, while nothing is in conflict.
+//! Tests for counter, set and sibling columns in the absence of conflicts.
 
 use super::{Alone, THREE};
 
@@ -13,7 +13,10 @@ fn carts() -> Alone {
 #[test]
 fn a_counter_is_a_bigint() {
     let mut alone = carts();
-    let reply = alone.client.query("INSERT INTO carts (id) VALUES (1) RETURNING *").expect("it has defaults");
+    let reply = alone
+        .client
+        .query("INSERT INTO carts (id) VALUES (1) RETURNING *")
+        .expect("counter and set columns should have defaults");
     let types: Vec<u32> = reply.columns.iter().flatten().map(|column| column.type_oid).collect();
     assert_eq!(types, [23, 20, 1009]);
     for (change, expected) in [
@@ -22,7 +25,7 @@ fn a_counter_is_a_bigint() {
         ("UPDATE carts SET n = 7", "7"),
         ("INSERT INTO carts VALUES (1, 2) ON CONFLICT (id) DO UPDATE SET n = carts.n + excluded.n", "9"),
         ("UPDATE carts SET n = DEFAULT", "0"),
-        // The differences between these are beyond bigint.
+        // The differences between these values overflow `bigint`.
         ("UPDATE carts SET n = 9223372036854775807", "9223372036854775807"),
         ("UPDATE carts SET n = -9223372036854775807", "-9223372036854775807"),
         ("DELETE FROM carts; INSERT INTO carts VALUES (1, 3)", "3"),
@@ -68,13 +71,13 @@ fn siblings_come_of_conflicts_alone() {
     let mut alone = Alone::start();
     alone.run(&format!("CREATE TABLE documents (id int PRIMARY KEY, body text) WITH ({THREE}, conflict = 'vector')"));
     alone.run("INSERT INTO documents VALUES (1, 'draft')");
-    // One session's writes know of each other, whichever copies they use.
+    // Writes in one session are causally ordered, whichever replicas they use.
     for round in 0..10 {
         alone.run(&format!("UPDATE documents SET body = 'v{round}'"));
     }
     alone.settle("documents");
     assert_eq!(alone.rows("SELECT * FROM documents"), ["1,v9,-"]);
-    // A dump can be loaded, and nobody makes siblings up.
+    // Values written to `atoll_siblings` are ignored, so a dump can be loaded but siblings cannot be forged.
     alone.run(r#"INSERT INTO documents VALUES (2, 'loaded', '[{"id": 2}]')"#);
     alone.run(r#"UPDATE documents SET atoll_siblings = '[{"id": 1}]' WHERE id = 1"#);
     assert_eq!(alone.rows("SELECT * FROM documents ORDER BY id"), ["1,v9,-", "2,loaded,-"]);

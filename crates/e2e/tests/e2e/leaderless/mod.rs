@@ -1,6 +1,6 @@
-//! Leaderless tables, against what `docs/leaderless.md` promises.
+//! Tests for the guarantees of leaderless tables that `docs/leaderless.md` describes.
 //!
-//! What needs no fault and no second node is asked of one process with three sites; the rest is in [`nodes`].
+//! Tests that need neither faults nor a second node use one process with three sites. The others are in [`nodes`].
 
 mod columns;
 mod nodes;
@@ -16,10 +16,11 @@ use std::time::{Duration, Instant};
 
 const NOTHING: [&str; 0] = [];
 
-/// Gives a table a copy at each of three sites, which a cluster of three has by these names.
+/// Table options for a leaderless replica on each of three sites. The names are the default site names of a three-node
+/// cluster.
 const THREE: &str = "sites = 'main, node2, node3', replication = 'leaderless'";
 
-/// Asks until the answer is this.
+/// Polls until the result equals `expected`, and panics on timeout.
 #[track_caller]
 fn until<T: PartialEq<E> + Debug, E: Debug>(what: &str, expected: E, mut ask: impl FnMut() -> T) {
     let began = Instant::now();
@@ -28,12 +29,12 @@ fn until<T: PartialEq<E> + Debug, E: Debug>(what: &str, expected: E, mut ask: im
         if found == expected {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "{what}: {found:?}, not {expected:?}");
+        assert!(began.elapsed() < PATIENCE, "{what}: expected {expected:?}, got {found:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// The copies of a table that do not have everything yet.
+/// Returns a query for the replicas of `table` that have not caught up.
 fn behind(table: &str) -> String {
     format!(
         "SELECT fragment, site, role, reachable, clock FROM atoll.leaderless_copies \
@@ -41,18 +42,18 @@ fn behind(table: &str) -> String {
     )
 }
 
-/// The copies of a table that have tombstones, and how many.
+/// Returns a query for the replicas of `table` that have tombstones, and their tombstone counts.
 fn tombstones(table: &str) -> String {
     format!("SELECT site, tombstones FROM atoll.tombstones WHERE table_name = '{table}' AND tombstones > 0 ORDER BY 1")
 }
 
-/// What VERIFY has found, of its answer.
+/// Returns the problems in the output of VERIFY, without the summary rows.
 fn findings(answer: Vec<String>) -> Vec<String> {
-    assert!(!answer.is_empty(), "VERIFY has looked at nothing");
+    assert!(!answer.is_empty(), "VERIFY returned no rows");
     answer.into_iter().filter(|row| !row.contains(",summary,")).collect()
 }
 
-/// One process with the sites of [`THREE`], and a session there.
+/// A standalone server with the sites in [`THREE`], and a session on it.
 struct Alone {
     atoll: Atoll,
     client: Client,
@@ -74,12 +75,12 @@ impl Alone {
         rows(&mut self.client, sql)
     }
 
-    /// The SQLSTATE with which a statement is refused.
+    /// Runs a statement that must fail and returns its SQLSTATE.
     fn refused(&mut self, sql: &str) -> String {
         refused(&mut self.client, sql).0
     }
 
-    /// Waits until all copies of a table have caught up; then they have to be alike.
+    /// Waits until all replicas of `table` have caught up, then verifies that they are identical.
     #[track_caller]
     fn settle(&mut self, table: &str) {
         until(table, NOTHING, || self.rows(&behind(table)));

@@ -1,18 +1,19 @@
-//! What a leaderless table cannot be or do is refused, and leaves nothing behind.
+//! Tests that unsupported definitions and statements on leaderless tables are rejected without side effects.
 
 use super::{Alone, NOTHING, THREE};
 use atoll_e2e::asking::refused;
 use atoll_e2e::server::PostgreSql;
 
-/// Those of the statements that are not refused with this SQLSTATE and their word, one line each. What is not supported comes with a way out.
+/// Runs each statement and returns one line for each that does not fail with SQLSTATE `expected` and its keyword in the
+/// message. A "not supported" error must also have a DETAIL or HINT.
 fn misjudged(alone: &mut Alone, expected: &str, statements: &[(String, &str)]) -> Vec<String> {
     let mut judge = |(sql, word): &(String, &str)| {
         let outcome = alone.client.query(sql);
         let advice = alone.client.advice().to_owned();
-        // So that the next one finds what this one has found.
+        // Restore the initial state for the next statement.
         alone.run("ROLLBACK");
         alone.run("DROP TABLE IF EXISTS x");
-        let Err(error) = outcome else { return Some(format!("{sql}: not refused")) };
+        let Err(error) = outcome else { return Some(format!("{sql}: expected an error")) };
         let said = format!("{error} {advice}");
         let is_right = error.sqlstate() == Some(expected)
             && said.to_lowercase().contains(word)
@@ -72,7 +73,7 @@ fn what_copies_could_not_keep_by_themselves() {
     assert_eq!(alone.rows("SELECT * FROM t"), ["1,1,2,0,{}"]);
     assert_eq!(alone.rows("SELECT count(*) FROM atoll.indexes"), ["0"]);
 
-    // What one value decides holds after any merge.
+    // A constraint on a single plain column holds after any merge, so it is allowed.
     alone.run("ALTER TABLE t ADD CHECK (a > 0)");
     assert_eq!(alone.refused("UPDATE t SET a = 0"), "23514");
     alone.run(&hashed("id int, a int, PRIMARY KEY (id, a)"));
@@ -94,7 +95,7 @@ fn options_that_make_no_sense() {
         ("topology = 'torus'", "torus"),
         ("topology = ''", "topology"),
         ("topology = 'main ->'", "topology"),
-        // Nothing leads back; nothing leads to the third.
+        // These topologies have no path back to `main` and no path to `node3`, respectively.
         ("topology = 'main -> node2, node2 -> node3'", "topology"),
         ("topology = 'main -> node2, node2 -> main'", "topology"),
     ];

@@ -1,12 +1,17 @@
-//! At its copy a transaction is one like any other; the other copies follow.
+//! Tests that a transaction behaves normally on its own replica, and that the other replicas converge.
 
 use super::{Alone, NOTHING, THREE, tombstones, until};
 use atoll_e2e::asking::{connect, refused, rows, run};
 
 #[test]
 fn the_example_of_the_documentation() {
-    let page = std::fs::read_to_string(atoll_e2e::repository().join("docs/leaderless.md")).expect("the page is there");
-    let example = page.split("```sql").nth(1).and_then(|rest| rest.split("```").next()).expect("it has an example");
+    let page = std::fs::read_to_string(atoll_e2e::repository().join("docs/leaderless.md"))
+        .expect("docs/leaderless.md should be readable");
+    let example = page
+        .split("```sql")
+        .nth(1)
+        .and_then(|rest| rest.split("```").next())
+        .expect("page should contain an SQL example");
     let mut alone = Alone::start();
     alone.run(example);
     assert_eq!(alone.rows("SELECT * FROM carts"), ["ann,tea,1"]);
@@ -49,13 +54,13 @@ fn a_request_counts_once() {
         alone.run(&format!("INSERT INTO {table} VALUES (1, 0)"));
     }
     alone.run("SET atoll.request_id = 'order-17'");
-    // What was rolled back has not used it up; the statements of one transaction share it.
+    // A rolled-back write does not consume the request ID. All statements of one transaction share it.
     alone.run(&format!("BEGIN; {ADD}; ROLLBACK"));
     alone.run(&format!("BEGIN; SAVEPOINT s; {ADD}; ROLLBACK TO s; {ADD}; {ADD}; COMMIT"));
     assert_eq!(alone.refused(ADD), "23505");
     assert_eq!(alone.client.constraint(), Some("atoll_request_id"));
     assert_eq!(alone.rows("SELECT n FROM t"), ["2"]);
-    // It belongs to the table.
+    // Request IDs are tracked per table.
     alone.run("UPDATE u SET n = n + 1");
     alone.run("RESET atoll.request_id");
     alone.run(ADD);
@@ -63,7 +68,7 @@ fn a_request_counts_once() {
 
     alone.settle("t");
     alone.atoll.kill();
-    alone.atoll.restart().expect("it starts again");
+    alone.atoll.restart().expect("server should restart");
     let mut client = connect(&alone.atoll);
     run(&mut client, "SET atoll.request_id = 'order-17'");
     assert_eq!(refused(&mut client, ADD).0, "23505");
@@ -115,12 +120,12 @@ fn a_load_reaches_all_copies_through_a_crash() {
     const ROWS: usize = 20_000;
     let mut alone = Alone::start();
     alone.run(&format!("CREATE TABLE t (id int PRIMARY KEY, body text) WITH ({THREE})"));
-    // Several megabytes in one commit, which cannot travel as one message.
+    // One commit of several megabytes, which does not fit in a single message.
     let data: String = (0..ROWS).map(|id| format!("{id}\t{id:0250}\n")).collect();
-    alone.client.copy_in("COPY t FROM STDIN", data.as_bytes()).expect("it is loaded");
+    alone.client.copy_in("COPY t FROM STDIN", data.as_bytes()).expect("COPY should succeed");
     alone.run("DELETE FROM t WHERE id % 10 = 0");
     alone.atoll.kill();
-    alone.atoll.restart().expect("it starts again");
+    alone.atoll.restart().expect("server should restart");
     alone.client = connect(&alone.atoll);
     alone.settle("t");
     assert_eq!(alone.rows("SELECT count(*) FROM t WHERE body::int = id"), [(ROWS / 10 * 9).to_string()]);

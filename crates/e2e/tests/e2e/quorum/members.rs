@@ -1,4 +1,5 @@
-//! Members come, go, lose their data and are too few: what was acknowledged stays, and whoever is back ends up like the others.
+//! Tests in which members are added, removed or wiped, or the quorum is lost. Acknowledged writes must survive, and a
+//! returning member must converge with the others.
 
 use super::{Bed, Case, NOTHING, each, findings, until};
 use atoll_e2e::asking::{connect, refused, run};
@@ -7,12 +8,12 @@ use std::time::Duration;
 
 const CASES: &[Case] = &[
     ("a member is replaced", replaced),
-    ("a wiped member is built anew", wiped),
-    ("a member beyond max_log is built anew", beyond_the_log),
-    ("a member is changed behind Atoll's back", changed),
-    ("failures change", failures),
-    ("the quorum is lost and comes back", quorum_lost),
-    ("open transactions end with their leader", open_transactions),
+    ("a wiped member is rebuilt", wiped),
+    ("a member beyond max_log is rebuilt", beyond_the_log),
+    ("a member is modified outside Atoll", changed),
+    ("the failures option changes", failures),
+    ("the quorum is lost and regained", quorum_lost),
+    ("open transactions abort when the leader fails", open_transactions),
     ("a connection is killed while another waits for its row", lock_lost),
 ];
 
@@ -26,7 +27,7 @@ fn at_postgresql() {
     each(&Host::postgresql(), CASES);
 }
 
-/// Makes `t` at `g`, with more rows than are copied at a time.
+/// Creates `t` on `g` with more rows than fit in one backfill batch.
 fn fill(bed: &mut Bed) {
     bed.run("CREATE TABLE t (id int PRIMARY KEY, n int) TABLESPACE g");
     bed.run("INSERT INTO t SELECT g, 0 FROM generate_series(1, 1200) g");
@@ -39,7 +40,7 @@ fn replaced(bed: &mut Bed) {
     fill(bed);
     let members = "SELECT member FROM atoll.group_members WHERE role IN ('leader', 'follower') ORDER BY 1";
     bed.under_load("g", |bed, load| {
-        // A follower, then the leader.
+        // Replace a follower, then the leader.
         for new in [["m1", "m2", "m4"], ["m2", "m4", "m5"]] {
             bed.run(&format!("ALTER SITE g OPTIONS (SET members '{}')", new.join(", ")));
             until(new, || bed.rows(members));
@@ -50,7 +51,7 @@ fn replaced(bed: &mut Bed) {
         until(NOTHING, || bed.fragments(n));
         until(true, || bed.client.query(&format!("DROP SITE m{n}")).is_ok());
     }
-    // Only those are left that were built.
+    // Only the backfilled members remain available.
     bed.down(2);
     assert_eq!(bed.rows("UPDATE t SET n = 1 WHERE id = 1200 RETURNING id"), ["1200"]);
     assert_eq!(bed.rows("SELECT count(*), sum(n) FROM t"), ["1200,1"]);
@@ -67,12 +68,12 @@ fn wiped(bed: &mut Bed) {
         bed.up(3);
         until(["follower"], || bed.rows("SELECT role FROM atoll.group_members WHERE member = 'm3'"));
     });
-    // The leader, too; what comes back in its place must not be believed.
+    // Wipe the leader too. Its empty database must not be treated as authoritative.
     bed.down(1);
     bed.host.wipe(&bed.members[0]);
     bed.atoll.kill();
     bed.up(1);
-    bed.atoll.restart().expect("Atoll starts");
+    bed.atoll.restart().expect("Atoll should restart");
     bed.client = connect(&bed.atoll);
     assert_eq!(bed.rows("SELECT count(*) FROM t"), ["1200"]);
     bed.settle();
@@ -83,13 +84,13 @@ fn beyond_the_log(bed: &mut Bed) {
     bed.group("g", "members 'm1, m2, m3', election 'bully', max_log '1MB'");
     fill(bed);
     bed.down(3);
-    // The log would not bring these rows back.
+    // Replaying the log would not restore these rows, so only a rebuild can.
     bed.behind(3, &format!("DELETE FROM {}", bed.fragments(3)[0]));
     bed.run("CREATE TABLE wide (id int PRIMARY KEY, filler text) TABLESPACE g");
     for id in 0..40 {
         bed.run(&format!("INSERT INTO wide VALUES ({id}, repeat(md5('{id}'), 3000))"));
     }
-    // The log is cut now and then.
+    // The log is truncated periodically.
     std::thread::sleep(Duration::from_secs(2));
     bed.up(3);
     bed.settle();
@@ -117,7 +118,7 @@ fn changed(bed: &mut Bed) {
         "{found:#?}"
     );
 
-    // A change that does not fit has the member built anew, which mends the other row as well.
+    // A change that cannot be applied triggers a rebuild of the member, which also repairs the other row.
     bed.run("UPDATE users SET n = 20 WHERE id = 2");
     until(["1,1", "2,20", "3,3", "4,4"], || bed.behind(2, "SELECT * FROM users ORDER BY id"));
     bed.settle();
@@ -129,7 +130,9 @@ fn changed(bed: &mut Bed) {
     bed.up(3);
     bed.run("DROP TABLE users");
     bed.settle();
-    (1..=3).for_each(|n| assert_eq!(bed.behind(n, "SELECT count(*) FROM users"), ["4"], "an adopted table stays"));
+    (1..=3).for_each(|n| {
+        assert_eq!(bed.behind(n, "SELECT count(*) FROM users"), ["4"], "an adopted table should not be dropped")
+    });
 }
 
 fn failures(bed: &mut Bed) {
@@ -143,7 +146,7 @@ fn failures(bed: &mut Bed) {
             until([expected], || bed.rows(quorums));
             load.goes_on();
         }
-        // Two members commit.
+        // Two members are enough to commit.
         (3..=5).for_each(|n| bed.down(n));
         load.goes_on();
         (3..=5).for_each(|n| bed.up(n));
@@ -151,7 +154,7 @@ fn failures(bed: &mut Bed) {
     bed.run("ALTER SITE g OPTIONS (SET failures '2')");
     until(["3,3,-"], || bed.rows(quorums));
     bed.settle();
-    // Now two may be lost at once, the leader among them, and no third.
+    // Now two members, including the leader, may fail at once, but not three.
     let before = bed.rows("SELECT count(*) + 1 FROM entries");
     (0..2).for_each(|at| bed.members[at].way.break_now());
     (1..=2).for_each(|n| bed.down(n));
@@ -168,7 +171,7 @@ fn quorum_lost(bed: &mut Bed) {
     bed.settle();
     let mut open = connect(&bed.atoll);
     run(&mut open, "BEGIN; INSERT INTO t VALUES (2)");
-    // Nobody knows yet that they are gone, so this commit gets under way.
+    // The failures have not been detected yet, so this commit starts.
     bed.members[1..].iter().for_each(|member| member.way.silence(true));
     assert_eq!(bed.refused("INSERT INTO t VALUES (3)"), "40003");
     for n in [2, 3] {
@@ -178,17 +181,17 @@ fn quorum_lost(bed: &mut Bed) {
     assert_eq!(bed.rows("SELECT name FROM atoll.groups WHERE problem IS NOT NULL"), ["g"]);
     assert_eq!(refused(&mut open, "COMMIT").0, "08006");
     assert_eq!(bed.refused("INSERT INTO t VALUES (4)"), "08006");
-    assert_eq!(bed.rows("SELECT id FROM t"), ["1"], "the leader answers, with nothing that is not committed");
+    assert_eq!(bed.rows("SELECT id FROM t"), ["1"], "the leader should serve reads without uncommitted rows");
     bed.up(2);
     until(["1", "3"], || bed.rows("SELECT id FROM t ORDER BY id"));
     until(["-"], || bed.rows("SELECT problem FROM atoll.groups"));
     bed.run("INSERT INTO t VALUES (5)");
 
-    // The one member that is there after a restart has missed all this, and nothing is answered from it.
+    // After the restart, the only available member has missed these writes, so it must not serve reads.
     bed.atoll.kill();
     (0..2).for_each(|at| bed.members[at].way.break_now());
     bed.up(3);
-    bed.atoll.restart().expect("Atoll starts");
+    bed.atoll.restart().expect("Atoll should restart");
     bed.client = connect(&bed.atoll);
     assert_eq!(bed.refused("SELECT id FROM t"), "08006");
     bed.up(2);
@@ -210,9 +213,13 @@ fn open_transactions(bed: &mut Bed) {
 
     run(&mut writer, "BEGIN; UPDATE t SET n = 2 WHERE id = 2");
     run(&mut reader, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT n FROM t WHERE id = 2");
-    // The old leader keeps its connections and their locks, and is heard again later.
+    // The old leader keeps its connections and their locks, and becomes reachable again later.
     bed.members[0].way.silence(true);
-    assert_eq!(bed.rows("UPDATE t SET n = n + 10 WHERE id = 2 RETURNING n"), ["10"], "it waits for the next leader");
+    assert_eq!(
+        bed.rows("UPDATE t SET n = n + 10 WHERE id = 2 RETURNING n"),
+        ["10"],
+        "the statement should wait for the next leader"
+    );
     bed.members[0].way.silence(false);
     assert_eq!(refused(&mut writer, "COMMIT").0, "40001");
     assert_eq!(refused(&mut reader, "SELECT n FROM t WHERE id = 3").0, "40001");
@@ -231,10 +238,10 @@ fn lock_lost(bed: &mut Bed) {
         "SELECT pid FROM pg_stat_activity \
          WHERE datname = current_database() AND state = 'idle in transaction' AND backend_xid IS NOT NULL",
     );
-    // The group's own writes pass.
+    // Wait for the group's own short-lived transactions to finish.
     let mut found = vec![];
     until(1, || {
-        // InnoDB renews its table of transactions only after a tenth of a second without a reader.
+        // InnoDB refreshes `innodb_trx` only after it has not been read for 0.1 s.
         std::thread::sleep(Duration::from_millis(150));
         found = bed.behind(1, holders);
         found.len()
@@ -247,7 +254,7 @@ fn lock_lost(bed: &mut Bed) {
             &bed.host.either(format!("KILL {}", found[0]), format!("SELECT pg_terminate_backend({})", found[0])),
         );
     });
-    // Its image of the row is from before the other's commit.
+    // The first transaction's row image predates the second transaction's commit.
     let (sqlstate, message) = refused(&mut first, "COMMIT");
     assert!(["40001", "08006"].contains(&sqlstate.as_str()), "{sqlstate}: {message}");
     assert_eq!(bed.rows("SELECT n FROM t WHERE id = 1"), ["10"]);

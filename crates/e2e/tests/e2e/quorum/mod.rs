@@ -1,7 +1,7 @@
-//! Replica groups, against what `docs/quorum.md` promises.
+//! Tests for the guarantees of replica groups that `docs/quorum.md` describes.
 //!
-//! Outside of [`rounds`], members are databases of one server, and one is down when the way to it is broken. `ATOLL_QUORUM=word` runs the cases
-//! whose names contain it.
+//! Except in [`rounds`], the members are databases on one server, and a member is taken down by breaking the connection
+//! to it. `ATOLL_QUORUM=word` runs only the cases whose names contain `word`.
 
 mod members;
 mod refusals;
@@ -19,7 +19,7 @@ use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-/// Asks until the answer is this.
+/// Polls until the result equals `expected`, and panics on timeout.
 #[track_caller]
 fn until<T: PartialEq<E> + Debug, E: Debug>(expected: E, mut ask: impl FnMut() -> T) {
     let began = Instant::now();
@@ -28,23 +28,24 @@ fn until<T: PartialEq<E> + Debug, E: Debug>(expected: E, mut ask: impl FnMut() -
         if found == expected {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "{found:?}, not {expected:?}");
+        assert!(began.elapsed() < PATIENCE, "expected {expected:?}, got {found:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 const NOTHING: [&str; 0] = [];
 
-/// The members that do not count, lag, or have a problem.
+/// A query for the members that are neither leader nor follower, are lagging, or report a problem.
 const UNWELL: &str = "SELECT group_name, member, role, lag, problem FROM atoll.group_members \
                       WHERE role NOT IN ('leader', 'follower') OR lag > 0 OR problem IS NOT NULL";
 
-/// What VERIFY finds.
+/// Runs VERIFY ALL and returns the problems that it reports.
 fn findings(client: &mut Client) -> Vec<String> {
     rows(client, "VERIFY ALL").into_iter().filter(|row| !row.contains(",summary,")).collect()
 }
 
-/// The same, once all sites answer: one that is back for its group may still be taken to be down by itself.
+/// Like `findings`, but retries until all sites are available. A member that has rejoined its group may still be
+/// considered down as a site.
 fn findings_at_all_sites(client: &mut Client) -> Vec<String> {
     let mut found = vec![];
     until(false, || {
@@ -54,10 +55,10 @@ fn findings_at_all_sites(client: &mut Client) -> Vec<String> {
     found
 }
 
-/// A case, with its name.
+/// A named test case.
 type Case = (&'static str, fn(&mut Bed));
 
-/// Runs each case with an Atoll and databases of its own. One that fails does not hide the others.
+/// Runs each case with its own Atoll server and databases. A failing case does not hide the failures of others.
 fn each(host: &Host, cases: &[Case]) {
     let word = std::env::var("ATOLL_QUORUM").unwrap_or_default();
     let fails = |(name, case): &&Case| {
@@ -72,7 +73,7 @@ fn each(host: &Host, cases: &[Case]) {
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
-/// An Atoll with the sites `m1`, `m2`, … at one server.
+/// An Atoll server whose sites `m1`, `m2`, … are databases on one external server.
 struct Bed<'a> {
     host: &'a Host,
     atoll: Atoll,
@@ -81,7 +82,7 @@ struct Bed<'a> {
 }
 
 impl<'a> Bed<'a> {
-    /// With three sites.
+    /// Starts an Atoll server with three sites.
     fn at(host: &'a Host) -> Self {
         let atoll = Atoll::start();
         let mut bed = Bed { host, client: connect(&atoll), atoll, members: vec![] };
@@ -89,7 +90,7 @@ impl<'a> Bed<'a> {
         bed
     }
 
-    /// Makes sites until there are so many.
+    /// Creates sites until there are `count`.
     fn sites(&mut self, count: usize) {
         for n in self.members.len() + 1..=count {
             let member = self.host.member();
@@ -98,12 +99,12 @@ impl<'a> Bed<'a> {
         }
     }
 
-    /// Makes a group that takes no member for lost because the machine is busy.
+    /// Creates a group with a timeout long enough that a busy machine does not cause a member to be marked down.
     fn group(&mut self, name: &str, options: &str) {
         self.run(&format!("CREATE SITE {name} ENGINE quorum OPTIONS ({options}, patience '5s')"));
     }
 
-    /// Makes the group `g` of the first three, in which `m3` follows `m1` as the leader.
+    /// Creates the group `g` from the first three sites. `m1` leads first and `m3` is its successor.
     fn three(&mut self) {
         self.group("g", "members 'm1, m2, m3', election 'bully'");
     }
@@ -116,22 +117,22 @@ impl<'a> Bed<'a> {
         rows(&mut self.client, sql)
     }
 
-    /// The SQLSTATE with which a statement is refused.
+    /// Runs a statement that must fail and returns its SQLSTATE.
     fn refused(&mut self, sql: &str) -> String {
         refused(&mut self.client, sql).0
     }
 
-    /// Runs a statement at a member, behind Atoll's back.
+    /// Runs a statement directly on member `n`, bypassing Atoll.
     fn behind(&self, n: usize, sql: &str) -> Vec<String> {
         self.host.ask(&self.members[n - 1].database, sql)
     }
 
-    /// The tables that a member has for fragments.
+    /// Returns the names of the fragment tables on member `n`.
     fn fragments(&self, n: usize) -> Vec<String> {
         self.host.fragments(&self.members[n - 1])
     }
 
-    /// Takes a member away, and waits until that is known.
+    /// Breaks the connection to member `n` and waits until it is reported as down.
     fn down(&mut self, n: usize) {
         self.members[n - 1].way.break_now();
         until(["down"], || self.rows(&format!("SELECT DISTINCT role FROM atoll.group_members WHERE member = 'm{n}'")));
@@ -141,20 +142,21 @@ impl<'a> Bed<'a> {
         self.members[n - 1].way.lead_to(self.host.address());
     }
 
-    /// Waits until a member leads `g`.
+    /// Waits until member `n` is the leader of `g`.
     #[track_caller]
     fn leads(&mut self, n: usize) {
         until([format!("m{n},-")], || self.rows("SELECT leader, problem FROM atoll.groups WHERE name = 'g'"));
     }
 
-    /// Waits until all members have caught up; then they have to be alike.
+    /// Waits until all members have caught up, then verifies that they are identical.
     #[track_caller]
     fn settle(&mut self) {
         until(NOTHING, || self.rows(UNWELL));
         assert_eq!(findings_at_all_sites(&mut self.client), NOTHING);
     }
 
-    /// Has clients write `entries` and `counter`, at first at a site, while something happens. What they were told has to hold afterwards.
+    /// Runs a scenario while clients write to `entries` and `counter`, which are created on `site`. Afterwards, checks
+    /// the tables against the clients' recorded outcomes.
     fn under_load(&mut self, site: &str, happens: impl FnOnce(&mut Self, &Load)) {
         let (mut inserters, address) = (Inserter::create(&mut self.client, site), self.atoll.address());
         let workers = inserters.iter_mut().map(|inserter| inserter as &mut dyn Worker).collect();

@@ -1,6 +1,6 @@
-//! What cannot be a group, a member or an adopted table is refused with words that say what to do.
+//! Tests that invalid groups, members and adopted tables are rejected with an actionable message.
 //!
-//! Invariant: after each refusal, the catalog and the tables of all members are as they were.
+//! Invariant: a rejected statement changes neither the catalog nor any member's tables.
 
 use super::{Bed, Case, each};
 use atoll_e2e::asking::refused;
@@ -8,12 +8,12 @@ use atoll_e2e::forwarder::Forwarder;
 use atoll_e2e::members::Host;
 use atoll_e2e::server::PostgreSql;
 
-/// Those that change the whole server come last.
+/// Cases that change server-wide settings come last.
 const CASES: &[Case] = &[
-    ("options that cannot be met", options),
-    ("a member that is down, or there twice", absent),
+    ("invalid options", options),
+    ("a member that is down or duplicated", absent),
     ("tables that differ", adoption),
-    ("servers that are unfit", unfit),
+    ("servers with unsuitable settings", unfit),
 ];
 
 #[test]
@@ -27,7 +27,8 @@ fn at_postgresql() {
 }
 
 impl Bed<'_> {
-    /// A statement is refused like this, with all of these words somewhere, and changes nothing.
+    /// Asserts that `sql` fails with SQLSTATE `expected`, that the error contains all of `words`, and that nothing
+    /// changed.
     #[track_caller]
     fn refuses(&mut self, sql: &str, expected: &str, words: &[&str]) {
         let before = self.everything();
@@ -35,7 +36,7 @@ impl Bed<'_> {
         let said = format!("{sqlstate}: {message}\n{}", self.client.advice());
         println!("{sql}\n{said}");
         assert_eq!(sqlstate, expected);
-        assert!(words.iter().all(|word| said.contains(word)), "not all of {words:?}");
+        assert!(words.iter().all(|word| said.contains(word)), "the error does not contain all of {words:?}");
         assert_eq!(self.everything(), before);
     }
 
@@ -50,7 +51,7 @@ impl Bed<'_> {
         catalog.into_iter().chain(self.members.iter().flat_map(|member| self.host.tables(member))).collect()
     }
 
-    /// A site is refused as the member of a new group, and of `g`.
+    /// Asserts that `site` is rejected as a member both of a new group and of `g`.
     #[track_caller]
     fn refuses_member(&mut self, site: &str, expected: &str, words: &[&str]) {
         let members = format!("members 'm1, m2, {site}'");
@@ -72,7 +73,7 @@ fn options(bed: &mut Bed) {
     ] {
         bed.refuses(&format!("CREATE SITE g ENGINE quorum OPTIONS ({options})"), sqlstate, &[word]);
     }
-    bed.refuses("CREATE TABLE t (id int PRIMARY KEY) WITH (replication = 'quorum')", "22023", &["needs 3 sites"]);
+    bed.refuses("CREATE TABLE t (id int PRIMARY KEY) WITH (replication = 'quorum')", "22023", &["requires 3 sites"]);
     bed.three();
     bed.settle();
     bed.refuses("ALTER SITE g OPTIONS (SET members 'm1, m2')", "22023", &["3 to 15"]);
@@ -86,8 +87,8 @@ fn absent(bed: &mut Bed) {
     bed.settle();
     bed.members[3].way.break_now();
     bed.refuses_member("m4", "08006", &["m4"]);
-    // By another address, so that only the database itself can tell.
-    let way = Forwarder::to(bed.host.address()).expect("a free port");
+    // Use a different address, so that the duplicate can only be detected in the database itself.
+    let way = Forwarder::to(bed.host.address()).expect("forwarder should bind a port");
     let again = bed.host.create_site("again", &bed.members[1]);
     bed.run(&again.replace(&bed.members[1].way.address().to_string(), &way.address().to_string()));
     bed.refuses_member("again", "42P07", &["again", "another member"]);
@@ -125,7 +126,7 @@ fn adoption(bed: &mut Bed) {
     }
     bed.run(&adopt);
     assert_eq!(bed.rows("SELECT sum(n) FROM users"), ["3"]);
-    // A new member has to have the table.
+    // A new member must already have the adopted table.
     bed.sites(4);
     bed.refuses("ALTER SITE g OPTIONS (SET members 'm1, m2, m4')", "42804", &["m4", "users"]);
 }
@@ -133,7 +134,7 @@ fn adoption(bed: &mut Bed) {
 fn unfit(bed: &mut Bed) {
     bed.three();
     bed.settle();
-    let nowhere = Forwarder::to(bed.host.address()).expect("a free port");
+    let nowhere = Forwarder::to(bed.host.address()).expect("forwarder should bind a port");
     nowhere.break_now();
     let port = nowhere.address().port();
     match bed.host {
@@ -159,7 +160,7 @@ fn unfit(bed: &mut Bed) {
             bed.run(&careless.create_site("careless", &careless.member()));
             bed.refuses_member("careless", "55000", &["careless", "fsync"]);
 
-            // Connections that are there would keep what they began with.
+            // Use a new database, because existing connections would keep the old setting.
             let frozen = bed.host.member();
             bed.host.ask_server(&format!("ALTER DATABASE {} SET default_transaction_read_only = on", frozen.database));
             bed.run(&bed.host.create_site("frozen", &frozen));

@@ -1,6 +1,7 @@
-//! Members or the data directory are restored from backups, members have unequal limits, and nodes are removed.
+//! Tests in which members or the data directory are restored from backups, members have different limits, or nodes are
+//! removed.
 //!
-//! Invariant: a statement returns every acknowledged row or an error, until an operator accepts the loss.
+//! Invariant: until an operator accepts a data loss, a statement either returns every acknowledged row or fails.
 
 use super::{Bed, Case, NOTHING, UNWELL, each, findings, until};
 use atoll_e2e::asking::{connect, refused, rows, run};
@@ -13,7 +14,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 const CASES: &[Case] = &[
-    ("a restored member does not open the group", restored_member),
+    ("a restored member does not make the group available", restored_member),
     ("a loss is accepted", accepted_loss),
     ("a member with lost commits stops the group", conflict),
     ("only the data directory is restored", restored_directory),
@@ -28,7 +29,7 @@ fn at_postgresql() {
 const IDS: &str = "SELECT id FROM t ORDER BY id";
 
 impl Bed<'_> {
-    /// Creates `t` with the row 1 at a group of three.
+    /// Creates a group of three and a table `t` on it that contains the row 1.
     fn one_row(&mut self) {
         self.three();
         self.run("CREATE TABLE t (id int PRIMARY KEY) TABLESPACE g");
@@ -37,15 +38,15 @@ impl Bed<'_> {
     }
 
     fn stop(&mut self) {
-        self.atoll.terminate().expect("Atoll stops");
+        self.atoll.terminate().expect("Atoll should stop");
     }
 
     fn start(&mut self) {
-        self.atoll.restart().expect("Atoll starts");
+        self.atoll.restart().expect("Atoll should restart");
         self.client = connect(&self.atoll);
     }
 
-    /// Copies the database of a member that Atoll is not connected to.
+    /// Backs up member `n`'s database. Atoll must not be connected to it.
     fn back_up_member(&self, n: usize) {
         let database = &self.members[n - 1].database;
         self.host.ask_server(&format!("CREATE DATABASE {database}_backup TEMPLATE {database}"));
@@ -58,17 +59,17 @@ impl Bed<'_> {
     }
 
     fn back_up_directory(&self) -> TempDir {
-        let backup = tempfile::tempdir().expect("a temporary directory");
+        let backup = tempfile::tempdir().expect("should create a temporary directory");
         copy_directory(&self.atoll.data(), backup.path());
         backup
     }
 
     fn restore_directory(&self, backup: &TempDir) {
-        std::fs::remove_dir_all(self.atoll.data()).expect("the data directory is removed");
+        std::fs::remove_dir_all(self.atoll.data()).expect("should remove the data directory");
         copy_directory(backup.path(), &self.atoll.data());
     }
 
-    /// Waits until the group's problem contains these words.
+    /// Waits until the group reports a problem that contains `words`.
     #[track_caller]
     fn reports(&mut self, words: &str) {
         until(["g"], || self.rows(&format!("SELECT name FROM atoll.groups WHERE problem LIKE '%{words}%'")));
@@ -117,7 +118,7 @@ fn accepted_loss(bed: &mut Bed) {
     bed.opens();
     bed.run("INSERT INTO t VALUES (3)");
     bed.run("INSERT INTO later VALUES (1)");
-    // The member with the commit that was given up is rebuilt.
+    // The member that has the discarded commit is rebuilt.
     bed.up(1);
     bed.settle();
     assert_eq!(bed.rows(IDS), ["1", "3"]);
@@ -133,11 +134,12 @@ fn conflict(bed: &mut Bed) {
     bed.settle();
     bed.stop();
 
-    // Nothing that is reachable now knows of the second commit.
+    // No reachable member or file has a record of the second commit.
     bed.members[0].way.break_now();
     bed.restore_directory(&backup);
     (2..=3).for_each(|n| bed.restore_member(n));
-    // The first start repeats the run number that m1 has seen. The second one makes the new log the newest.
+    // The first start reuses an incarnation number that `m1` has already seen. The second start makes the new log the
+    // most recent one.
     bed.start();
     bed.stop();
     bed.start();
@@ -196,16 +198,18 @@ fn rebuilt_on_request(bed: &mut Bed) {
 
 #[test]
 fn a_row_must_fit_every_member() {
-    let start = |_| MariaDb::start(&["innodb-flush-log-at-trx-commit=1"]).expect("a private MariaDB");
+    let start = |_| MariaDb::start(&["innodb-flush-log-at-trx-commit=1"]).expect("MariaDB should start");
     let mut servers = [(); 2].map(start);
     let set_limit = |server: &MariaDb, megabytes: usize| {
-        server.query("app", &format!("SET GLOBAL max_allowed_packet = {}", megabytes << 20)).expect("the limit is set");
+        server
+            .query("app", &format!("SET GLOBAL max_allowed_packet = {}", megabytes << 20))
+            .expect("should set the limit");
     };
     set_limit(&servers[1], 1);
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     for (name, server) in [("m1", 0), ("m2", 1), ("m3", 1)] {
-        let url = servers[server].fresh_database().expect("a database");
+        let url = servers[server].fresh_database().expect("should create a database");
         run(&mut client, &format!("CREATE SITE {name} ENGINE mysql OPTIONS (url '{url}')"));
     }
     run(&mut client, "CREATE SITE g ENGINE quorum OPTIONS (members 'm1, m2, m3', patience '5s')");
@@ -237,7 +241,7 @@ fn the_members_of_removed_and_drained_nodes_are_replaced() -> Result<(), Box<dyn
     assert_eq!(rows(&mut client, nodes), ["1", "3", "4"]);
 
     cluster.kill(3);
-    cluster.eventually("the node is known to be down", |client| {
+    cluster.eventually("the node is reported as down", |client| {
         Ok(client.query("SELECT state FROM atoll.nodes WHERE node = 3")?.scalar() == Some("down"))
     })?;
     let mut client = cluster.node(1).connect()?;

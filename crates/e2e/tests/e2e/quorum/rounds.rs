@@ -1,7 +1,10 @@
-//! Members are killed, stopped and cut off while clients work, one at a time, round after round. Writes have to go on each time; in the end
-//! nothing that was acknowledged is lost or doubled, nothing that was refused is there, no read was stale or torn, and all members are alike.
+//! Randomized rounds in which one member at a time is killed, paused or partitioned while clients work.
 //!
-//! `ATOLL_QUORUM_ROUNDS` says how many rounds, by default each fault once; `ATOLL_QUORUM_SEED` repeats the choices (not the moments).
+//! Writes must continue in every round. Afterwards, no acknowledged write may be lost or duplicated, no rejected write
+//! may be present, no read may have been stale or torn, and all members must be identical.
+//!
+//! `ATOLL_QUORUM_ROUNDS` sets the number of rounds. By default each fault occurs once. `ATOLL_QUORUM_SEED` reproduces
+//! the random choices, but not the timing.
 
 use super::{NOTHING, UNWELL, findings_at_all_sites, until};
 use atoll_e2e::asking::{connect, rows, run};
@@ -25,7 +28,7 @@ enum Fault {
     Kill,
     Stop,
     Cut,
-    /// Single connections to the member end, again and again.
+    /// Individual connections to the member are closed repeatedly.
     Connections,
     KillAtoll,
 }
@@ -36,12 +39,12 @@ enum Victim {
     Follower,
 }
 
-/// Three members, numbered from 0, and what may happen to them.
+/// A deployment of three members, numbered from 0, into which faults can be injected.
 trait Stage: Sync {
-    /// Their names as sites.
+    /// Returns the members' site names.
     fn members(&self) -> [&'static str; MEMBERS];
     fn faults(&self) -> Vec<(Fault, Victim)>;
-    /// A connection that does not depend on other members than the one of this number.
+    /// Opens a connection that depends on no member other than `member`.
     fn connect(&self, member: usize) -> Result<Client, Error>;
     fn strike(&self, fault: Fault, member: usize, rng: &mut Rng) -> io::Result<()>;
     fn heal(&self, fault: Fault, member: usize) -> io::Result<()>;
@@ -52,14 +55,14 @@ fn at_both(faults: &[Fault]) -> Vec<(Fault, Victim)> {
 }
 
 fn shared<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    lock.read().expect("nobody panics with it")
+    lock.read().expect("lock should not be poisoned")
 }
 
 fn exclusive<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
-    lock.write().expect("nobody panics with it")
+    lock.write().expect("lock should not be poisoned")
 }
 
-/// One Atoll over three servers.
+/// One Atoll server whose members are three external database servers.
 struct Servers {
     atoll: RwLock<Atoll>,
     hosts: Mutex<Vec<Host>>,
@@ -70,7 +73,7 @@ impl Servers {
     fn start(host: fn() -> Host) -> Self {
         let starting = [(); MEMBERS].map(|()| std::thread::spawn(host));
         let atoll = Atoll::start();
-        let hosts = Vec::from(starting.map(|thread| thread.join().expect("a server starts")));
+        let hosts = Vec::from(starting.map(|thread| thread.join().expect("server should start")));
         let members: Vec<Member> = hosts.iter().map(Host::member).collect();
         for (n, (host, member)) in (1..).zip(hosts.iter().zip(&members)) {
             run(&mut connect(&atoll), &host.create_site(&format!("m{n}"), member));
@@ -94,18 +97,19 @@ impl Stage for Servers {
     }
 
     fn strike(&self, fault: Fault, member: usize, rng: &mut Rng) -> io::Result<()> {
-        let (host, way) = (&mut self.hosts.lock().expect("nobody panics with it")[member], &self.members[member].way);
+        let (host, way) =
+            (&mut self.hosts.lock().expect("mutex should not be poisoned")[member], &self.members[member].way);
         match fault {
             Fault::Kill => {
                 host.kill()?;
-                // Its port is anybody's now.
+                // Stop forwarding, because another process may now take the port.
                 way.break_now();
             }
             Fault::Stop => host.signal("-STOP")?,
             Fault::Cut => way.silence(true),
             Fault::Connections => {
                 for _ in 0..30 {
-                    // Where it hurts: between an entry of the log and its effect.
+                    // Break at the critical points, between writing a log entry and applying it.
                     let words = *rng.pick(&["COMMIT", "PREPARE", "INSERT"]);
                     way.end_one_at(words, rng.chance(50));
                     if rng.chance(50) {
@@ -125,7 +129,8 @@ impl Stage for Servers {
     }
 
     fn heal(&self, fault: Fault, member: usize) -> io::Result<()> {
-        let (host, way) = (&mut self.hosts.lock().expect("nobody panics with it")[member], &self.members[member].way);
+        let (host, way) =
+            (&mut self.hosts.lock().expect("mutex should not be poisoned")[member], &self.members[member].way);
         match fault {
             Fault::Kill => {
                 host.start_again()?;
@@ -141,14 +146,14 @@ impl Stage for Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        // The children of a PostgreSQL that stands still would outlive it.
+        // Resume the servers, because the children of a paused PostgreSQL would outlive it.
         for host in self.hosts.get_mut().into_iter().flatten() {
             let _ = host.signal("-CONT");
         }
     }
 }
 
-/// Three nodes, each with its embedded site.
+/// Three cluster nodes whose embedded sites are the members.
 struct Nodes {
     cluster: RwLock<Cluster>,
     are_apart: bool,
@@ -159,15 +164,15 @@ impl Nodes {
         let (cluster, are_apart) = match Network::new() {
             Ok(network) => (Cluster::start_apart(MEMBERS, network), true),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                println!("SKIPPED: cuts, as this user may make no network namespaces ({error}); root may");
+                println!("SKIPPED: partitions, permission denied to create network namespaces ({error}); run as root");
                 (Cluster::start(MEMBERS), false)
             }
-            Err(error) => panic!("a network: {error}"),
+            Err(error) => panic!("could not create the test network: {error}"),
         };
         Nodes { cluster: RwLock::new(cluster), are_apart }
     }
 
-    /// Does something to each way to and from a node.
+    /// Applies an action to every link to and from a node.
     fn ways(&self, id: usize, does: fn(&Network, usize, usize) -> io::Result<()>) -> io::Result<()> {
         let mut ways = (1..=MEMBERS).filter(|other| *other != id).flat_map(|other| [(id, other), (other, id)]);
         ways.try_for_each(|(from, to)| does(shared(&self.cluster).network(), from, to))
@@ -228,7 +233,7 @@ fn rounds(stage: &dyn Stage) {
     let seed = variable("ATOLL_QUORUM_SEED").unwrap_or_else(Rng::fresh_seed);
     let count = variable("ATOLL_QUORUM_ROUNDS").unwrap_or(stage.faults().len());
     println!("ATOLL_QUORUM_SEED={seed}");
-    let mut client = stage.connect(0).expect("a connection");
+    let mut client = stage.connect(0).expect("should connect");
     set_up(&mut client, stage.members());
     let registers = Registers::create(&mut client, "s1", count);
     let caller = |n| registers.client(n, seed);
@@ -249,7 +254,7 @@ fn rounds(stage: &dyn Stage) {
                 deck = stage.faults();
             }
             let (fault, victim) = deck.swap_remove(rng.below(deck.len()));
-            // Once each has been seen through, some end in the middle of what they have set off.
+            // After each fault has run to completion once, some faults end while the group is still reacting to them.
             let is_brief = n >= stage.faults().len() && rng.chance(30);
             round(stage, fault, victim, is_brief, &mut rng).unwrap_or_else(|e| panic!("{fault:?}: {e}"));
             load.goes_on();
@@ -259,22 +264,22 @@ fn rounds(stage: &dyn Stage) {
 
     until(NOTHING, || ask(stage, 0, "SELECT site, transaction_name, problem FROM atoll.in_doubt"));
     until(NOTHING, || ask(stage, 0, UNWELL));
-    let mut client = stage.connect(0).expect("a connection");
+    let mut client = stage.connect(0).expect("should connect");
     wrong.extend(registers.audit(&mut client, &callers));
     wrong.extend(Inserter::audit(&mut client, &inserters));
-    wrong.extend(bank::audit(&mut client, &tellers).expect("the bank answers"));
+    wrong.extend(bank::audit(&mut client, &tellers).expect("bank audit should run"));
     wrong.extend(accountant.torn);
     wrong.extend(findings_at_all_sites(&mut client));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The bank lies at two groups with different leaders and at a plain site.
+/// Distributes the bank over two groups with different leaders and one ordinary site.
 fn set_up(client: &mut Client, [a, b, c]: [&str; MEMBERS]) {
     run(client, &format!("CREATE SITE s1 ENGINE quorum OPTIONS (members '{a}, {b}, {c}')"));
     run(client, &format!("CREATE SITE s2 ENGINE quorum OPTIONS (members '{b}, {c}, {a}', election 'bully')"));
     run(client, "CREATE SITE s3 ENGINE embedded");
     for sql in bank::setup(true, TELLERS).iter().filter(|sql| !sql.starts_with("CREATE SITE")) {
-        // Groups that share members cannot both have a copy.
+        // Groups that share members cannot both store a replica of the same fragment.
         run(client, &sql.replace("'s1, s2, s3', replication", "'s2, s3', replication"));
     }
     for site in ["s1", "s2"] {
@@ -283,7 +288,7 @@ fn set_up(client: &mut Client, [a, b, c]: [&str; MEMBERS]) {
     until(NOTHING, || rows(client, UNWELL));
 }
 
-/// The rows of an answer by way of a member, or why there is none.
+/// Runs `sql` through `member` and returns its rows, or the error message as the only row.
 fn ask(stage: &dyn Stage, member: usize, sql: &str) -> Vec<String> {
     let shown = |row: Vec<Option<String>>| row.into_iter().flatten().collect::<Vec<_>>().join(",");
     match stage.connect(member).and_then(|mut client| client.query(sql)) {
@@ -300,7 +305,7 @@ fn round(stage: &dyn Stage, fault: Fault, victim: Victim, is_brief: bool, rng: &
         leader.is_some()
     });
     let distance = if victim == Victim::Leader { 0 } else { 1 + rng.below(MEMBERS - 1) };
-    let member = (leader.expect("it was waited for") + distance) % MEMBERS;
+    let member = (leader.expect("polling should have found a leader") + distance) % MEMBERS;
     let witness = (member + 1) % MEMBERS;
     println!("{fault:?} of {} ({victim:?}){}", stage.members()[member], if is_brief { ", briefly" } else { "" });
 
@@ -310,7 +315,7 @@ fn round(stage: &dyn Stage, fault: Fault, victim: Victim, is_brief: bool, rng: &
         for site in ["s1", "s2"] {
             until(NOTHING, || ask(stage, witness, &format!("INSERT INTO probe_{site} VALUES (1)")));
         }
-        println!("  both groups write after {:.2?}", struck.elapsed());
+        println!("  both groups accept writes after {:.2?}", struck.elapsed());
     }
     std::thread::sleep(Duration::from_millis(rng.bits() % if is_brief { 1200 } else { 400 }));
     stage.heal(fault, member)?;
@@ -318,10 +323,13 @@ fn round(stage: &dyn Stage, fault: Fault, victim: Victim, is_brief: bool, rng: &
     until(NOTHING, || {
         let away = "SELECT role, group_name, member, problem FROM atoll.group_members WHERE role NOT IN ('leader', 'follower')";
         let away = ask(stage, witness, away);
-        // That would mend, and so hide, an entry that was applied twice or not at all.
-        assert!(!away.iter().any(|row| row.starts_with("rebuilding")), "the log should have been enough: {away:?}");
+        // A rebuild would repair, and therefore hide, a log entry that was applied twice or not at all.
+        assert!(
+            !away.iter().any(|row| row.starts_with("rebuilding")),
+            "members should catch up from the log without a rebuild: {away:?}"
+        );
         away
     });
-    println!("  all members count after {:.2?}", healed.elapsed());
+    println!("  all members rejoined after {:.2?}", healed.elapsed());
     Ok(())
 }

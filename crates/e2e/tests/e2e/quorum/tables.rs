@@ -1,16 +1,17 @@
-//! A group is a site: definitions, constraints, savepoints and moves work as elsewhere, and every member ends up with the same.
+//! Tests that a group behaves like any other site for DDL, constraints, savepoints and moves, and that all members
+//! converge.
 
 use super::{Bed, Case, NOTHING, each, until};
 use atoll_e2e::asking::{connect, rows, run};
 use atoll_e2e::members::Host;
 
 const CASES: &[Case] = &[
-    ("definitions reach a member that was down", definitions),
-    ("constraints over groups and plain sites", constraints),
+    ("DDL reaches a member that was down", definitions),
+    ("constraints across groups and ordinary sites", constraints),
     ("savepoints", savepoints),
-    ("TRUNCATE and DROP leave nothing", leave_nothing),
+    ("TRUNCATE and DROP clean up all members", leave_nothing),
     ("moves to, between and from groups", moves),
-    ("replication = 'quorum' finds or makes groups", declared),
+    ("replication = 'quorum' reuses or creates groups", declared),
 ];
 
 #[test]
@@ -31,7 +32,7 @@ fn definitions(bed: &mut Bed) {
     bed.run("INSERT INTO emptied VALUES (1), (2)");
     bed.settle();
     bed.down(3);
-    // Rows of each shape stand in the log between the changes.
+    // Interleave DDL with writes, so that the log contains rows of every schema version.
     for sql in [
         "UPDATE t SET old = 'older' WHERE id <= 10",
         "ALTER TABLE t ADD COLUMN added int DEFAULT 7",
@@ -68,7 +69,7 @@ fn definitions(bed: &mut Bed) {
     bed.up(1);
     bed.settle();
     until([3; 2], || [2, 3].map(|n| bed.fragments(n).len()));
-    // MariaDB does not roll CREATE TABLE back, so the member that led may keep `never`, without rows.
+    // MariaDB does not roll back CREATE TABLE, so the former leader may still have an empty table for `never`.
     let most = if matches!(bed.host, Host::MariaDb(_)) { 4 } else { 3 };
     until(true, || (3..=most).contains(&bed.fragments(1).len()));
 }
@@ -90,7 +91,7 @@ fn constraints(bed: &mut Bed) {
     bed.run("INSERT INTO orders VALUES (1, 1), (2, 2), (3, 3); INSERT INTO notes VALUES (1, 3)");
     assert_eq!(bed.refused("DELETE FROM users WHERE id = 3"), "23503");
 
-    // What an open transaction has found out stays true.
+    // The constraint checks of an open transaction stay valid until it ends.
     let mut other = connect(&bed.atoll);
     run(&mut other, "BEGIN; INSERT INTO users VALUES (4, 'd'); INSERT INTO orders VALUES (4, 1)");
     bed.run("SET lock_timeout = '1s'");
@@ -115,14 +116,14 @@ fn savepoints(bed: &mut Bed) {
     bed.run("BEGIN; UPDATE t SET n = 1 WHERE id = 1; SAVEPOINT a");
     bed.run("UPDATE t SET n = 2; DELETE FROM t WHERE id = 2; SAVEPOINT b; INSERT INTO t VALUES (3, 2); RELEASE b");
     bed.run("ROLLBACK TO a; INSERT INTO t VALUES (3, 3); SAVEPOINT c");
-    // A statement that fails after some of its rows.
+    // This statement fails after writing some of its rows.
     assert_eq!(bed.refused("INSERT INTO t VALUES (4, 4), (5, 4), (1, 4)"), "23505");
     bed.run("ROLLBACK TO c; INSERT INTO t VALUES (5, 5); COMMIT");
     bed.run("BEGIN; SAVEPOINT a; DELETE FROM t; ROLLBACK TO a; COMMIT");
     let expected = ["1,1", "2,0", "3,3", "5,5"];
     assert_eq!(bed.rows("SELECT * FROM t ORDER BY id"), expected);
     bed.settle();
-    // Followers have only the log to go by.
+    // Check a follower, whose data comes only from the log.
     bed.down(1);
     bed.leads(3);
     assert_eq!(bed.rows("SELECT * FROM t ORDER BY id"), expected);
@@ -150,12 +151,12 @@ fn leave_nothing(bed: &mut Bed) {
     until(true, || bed.client.query("DROP SITE g").is_ok());
     assert_eq!(bed.rows("SELECT name FROM atoll.groups"), NOTHING);
     for member in &bed.members {
-        // What stays is what any site has for itself.
+        // Only Atoll's per-site metadata tables remain.
         until(NOTHING, || {
             bed.host.tables(member).into_iter().filter(|table| !table.contains(".atoll_")).collect::<Vec<_>>()
         });
     }
-    // A group of the same name and members knows nothing of the old one.
+    // A new group with the same name and members inherits no state from the old one.
     bed.three();
     bed.run("CREATE TABLE t (id int PRIMARY KEY) TABLESPACE g");
     bed.run("INSERT INTO t VALUES (1)");

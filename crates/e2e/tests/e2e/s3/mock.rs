@@ -1,7 +1,7 @@
-//! An S3 store and an instance metadata service on loopback, as strict as the strictest real stores.
+//! A mock S3 store and instance metadata service on loopback, as strict as the strictest real stores.
 //!
-//! Invariant: it contacts nothing. It checks access keys and tokens but not signatures, which the tests with SeaweedFS
-//! cover.
+//! Invariant: the mock makes no outgoing connections. It checks access keys and tokens but not signatures, which the
+//! SeaweedFS tests cover.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -11,12 +11,12 @@ use std::time::Duration;
 
 const ROLES: &str = "/latest/meta-data/iam/security-credentials/";
 
-/// A fault, which affects the next request that it applies to.
+/// A fault that affects the next applicable request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A request with this method gets the status 503.
+    /// A request with this method gets status 503.
     Unavailable(&'static str),
-    /// Completing a multipart upload gives an error with the status 200.
+    /// Completing a multipart upload returns an error with status 200.
     ErrorWithStatus200,
     /// A download stops halfway, and the connection stays open.
     Stall,
@@ -24,14 +24,14 @@ pub enum Fault {
     Disconnect,
     /// A download takes three seconds, with pauses of a quarter of a second.
     Trickle,
-    /// A download returns the whole object, whatever the range.
+    /// A download returns the whole object and ignores the requested range.
     IgnoreRange,
 }
 
 #[derive(Default)]
 pub struct State {
     pub objects: BTreeMap<String, Vec<u8>>,
-    /// The keys of the objects that are listed as many years old.
+    /// The keys of the objects that are listed with a modification time many years in the past.
     pub old: Vec<String>,
     /// The parts of the multipart upload in progress.
     pub parts: Vec<Vec<u8>>,
@@ -41,8 +41,8 @@ pub struct State {
     is_stopped: bool,
 }
 
-/// Serves the bucket `films`, both under `/films` and under `/`. The access keys are `key`, `writer` (which may not
-/// list) and `temporary` (with the session token `token`).
+/// A mock server for the bucket `films`, which it serves under both `/films` and `/`. The access keys are `key`,
+/// `writer` (which cannot list) and `temporary` (with the session token `token`).
 pub struct MockS3 {
     pub address: SocketAddr,
     state: Arc<Mutex<State>>,
@@ -139,7 +139,7 @@ struct Response {
     /// Additional header lines, each with its line ending.
     headers: String,
     body: Vec<u8>,
-    /// How the body is sent.
+    /// The fault to apply while sending the body.
     fault: Option<Fault>,
 }
 
@@ -221,7 +221,7 @@ impl State {
         }
     }
 
-    /// Lists one object on each page.
+    /// Lists one object per page.
     fn list(&self, request: &Request) -> Response {
         if request.access_key() == "writer" {
             return error(403, "AccessDenied");

@@ -1,4 +1,5 @@
-//! Blobs at an S3 store that is strict and has faults. Every request goes to a mock that the test starts on loopback.
+//! Tests for blobs in a strict, fault-injecting S3 store. Every request goes to a mock that the test starts on
+//! loopback.
 
 mod mock;
 
@@ -23,14 +24,14 @@ fn start(path: &str, options: &str) -> io::Result<(MockS3, Atoll)> {
     Ok((mock, atoll))
 }
 
-/// Bytes whose period does not divide the size of a part.
+/// Returns bytes in a repeating pattern whose period does not divide the part size.
 fn content(length: usize) -> Vec<u8> {
     let mut bytes = (0..251).collect::<Vec<u8>>().repeat(length.div_ceil(251));
     bytes.truncate(length);
     bytes
 }
 
-/// Stores a blob and returns its id.
+/// Uploads a blob and returns its ID.
 fn upload(atoll: &Atoll, bytes: &[u8]) -> io::Result<String> {
     let answer = request(atoll.http_address(), &["POST /blobs", "Content-Type: image/png"], bytes)?;
     assert_eq!(answer.status, 201, "{}", String::from_utf8_lossy(&answer.body));
@@ -167,7 +168,7 @@ fn instance_credentials_come_from_the_configured_endpoint() -> TestResult {
     Ok(())
 }
 
-/// The key is the prefix, a slash and the name for every prefix, so that existing objects stay readable.
+/// For any prefix, the object key is the prefix, a slash and the name. This keeps existing objects readable.
 #[test]
 fn keys_keep_unusual_prefixes() -> TestResult {
     for prefix in ["", "/media/", "ä b+%2F~*"] {

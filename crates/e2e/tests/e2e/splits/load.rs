@@ -1,4 +1,4 @@
-//! The load of fragments is counted, and hot ones are split.
+//! Tests for fragment load statistics and for splitting hot fragments.
 
 use super::with_sites;
 use atoll_e2e::asking::{becomes, connect, refused, rows, run};
@@ -36,7 +36,7 @@ fn a_fragment_with_nine_tenths_of_pgbench_is_split_by_itself() -> std::io::Resul
     let sum = rows(&mut client, "SELECT sum(n) FROM t").concat();
     assert!(report.contains(&format!("actually processed: {sum}\n")), "{sum}: {report}");
     let lower = rows(&mut client, "SELECT count(*) BETWEEN 250 AND 750 FROM hot");
-    assert_eq!(lower, ["t"], "it is split where the load is halved, not the rows");
+    assert_eq!(lower, ["t"], "the split point should halve the load, not the rows");
     Ok(())
 }
 
@@ -51,7 +51,7 @@ fn hot_keys_are_told_to_those_who_may_read_them_and_are_not_split() -> Result<()
     let used = "SELECT operations, operations_per_second > 0, hot_keys FROM atoll.fragments WHERE operations > 0";
     assert_eq!(rows(&mut client, used), [r#"202,t,[{"key": "ann", "operations": 202}]"#]);
     let round = rows(&mut client, "SPLIT HOT FRAGMENTS OF t").concat();
-    assert!(round.contains(",skipped,100 % of the load; most of it is for the key (k)=(ann)"), "{round}");
+    assert!(round.contains(",skipped,100 % of the load; most of it is on key (k)=(ann)"), "{round}");
 
     run(&mut client, "CREATE USER guest");
     let mut guest = Client::connect(atoll.address(), "guest", atoll.database())?;
@@ -66,6 +66,6 @@ fn hot_keys_are_told_to_those_who_may_read_them_and_are_not_split() -> Result<()
     assert_eq!(rows(&mut connect(&atoll), "SPLIT HOT FRAGMENTS"), [""; 0]);
     let keys = "SELECT g::text, 1 FROM generate_series(1, 400) g WHERE atoll.locate('t', g::text) = 't_1'";
     run(&mut client, &format!("INSERT INTO t {keys}"));
-    assert_eq!(rows(&mut client, "SPLIT HOT FRAGMENTS"), ["t,t_1,split,100 % of the load; now t_1 and t_5"]);
+    assert_eq!(rows(&mut client, "SPLIT HOT FRAGMENTS"), ["t,t_1,split,100 % of the load; split into t_1 and t_5"]);
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Fragments are split, merged and salted while they are used, at every engine and through crashes, and no answer shows it.
+//! Tests that split, merge and salt fragments under load, on every engine and across crashes. Query results must not be
+//! affected.
 
 mod load;
 mod twins;
@@ -37,7 +38,7 @@ fn by_range(low: &str, high: &str) -> String {
     )
 }
 
-/// Has the twins written and compared while something happens, and audits them.
+/// Runs a scenario while clients write and compare the twin tables, then audits the tables.
 fn while_used(server: &dyn Server, happens: impl FnOnce(&Load)) {
     let seed = Rng::fresh_seed();
     println!("seed {seed}");
@@ -48,7 +49,7 @@ fn while_used(server: &dyn Server, happens: impl FnOnce(&Load)) {
     audit(&mut connect(server));
 }
 
-/// Makes the twins, changes their fragments while they are used, and drops them.
+/// Creates the twin tables, runs the repartitioning `statements` under load, and drops the tables.
 fn through(server: &dyn Server, placement: &str, notes_lie_by: &str, statements: &[&str]) {
     let mut client = connect(server);
     twins::create(&mut client, placement, notes_lie_by);
@@ -104,7 +105,7 @@ fn at_postgresql_and_mariadb_which_keep_nothing_of_it() {
     through(&atoll, &by_range("p", "m"), "item", &RANGED[..1]);
     let began = std::time::Instant::now();
     while hosts.iter().any(|(_, member, host)| !host.fragments(member).is_empty()) {
-        assert!(began.elapsed().as_secs() < 60, "tables of old fragments are left");
+        assert!(began.elapsed().as_secs() < 60, "tables of old fragments were not dropped");
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
 }
@@ -112,9 +113,10 @@ fn at_postgresql_and_mariadb_which_keep_nothing_of_it() {
 const UNDER_WAY: &str = "SELECT state FROM atoll.moves WHERE state IN ('splitting', 'merging')";
 const NAMES: &str = "SELECT name FROM atoll.fragments WHERE table_name = 'notes' ORDER BY 1";
 
-/// Begins a split of `items_0` that does not get beyond a row, while something happens: the SQLSTATE that it ends with.
+/// Starts a split of `items_0` that blocks on a locked row, and runs a scenario meanwhile. Returns the split's SQLSTATE
+/// if it fails.
 fn held_split(mut ordering: Client, mut holding: Client, happens: impl FnOnce(&mut Client)) -> Option<String> {
-    // A child's row holds its parent's, and nothing of the parent's table.
+    // Inserting a child row locks the parent row without locking the parent table.
     run(&mut holding, "CREATE TABLE IF NOT EXISTS pins (item int REFERENCES items)");
     let pinned = "SELECT min(id) FROM items WHERE atoll.locate('items', id::text) = 'items_0'";
     let pinned = rows(&mut holding, pinned).concat();
@@ -124,7 +126,7 @@ fn held_split(mut ordering: Client, mut holding: Client, happens: impl FnOnce(&m
         becomes(&mut holding, UNDER_WAY, &["splitting"]);
         happens(&mut holding);
         drop(holding);
-        let outcome = split.join().expect("a client does not panic");
+        let outcome = split.join().expect("client thread should not panic");
         outcome.err().map(|error| error.sqlstate().unwrap_or("lost").to_owned())
     })
 }
@@ -143,7 +145,7 @@ fn a_split_holds_no_writer_gives_way_to_definitions_and_outlives_a_kill() {
         becomes(&mut client, UNDER_WAY, &[]);
     }
     let ended = held_split(connect(&atoll), connect(&atoll), |_| {
-        // Rows that have been given to the heirs, and rows that have not.
+        // Modify both rows that have been copied to the target fragments and rows that have not.
         for twin in ["", "_twin"] {
             run(&mut client, &format!("UPDATE items{twin} SET k = 39 - k WHERE id > 300"));
             run(&mut client, &format!("DELETE FROM items{twin} WHERE id BETWEEN 200 AND 250"));
@@ -152,7 +154,7 @@ fn a_split_holds_no_writer_gives_way_to_definitions_and_outlives_a_kill() {
         atoll.kill();
     });
     assert_eq!(ended.as_deref(), Some("lost"));
-    atoll.restart().expect("it starts again");
+    atoll.restart().expect("server should restart");
     let mut client = connect(&atoll);
     becomes(&mut client, NAMES, &["notes_0", "notes_1", "notes_2"]);
     audit(&mut client);
@@ -210,9 +212,9 @@ fn over_three_nodes_of_which_the_leading_one_is_killed() -> std::io::Result<()> 
     let ended = held_split(connect(cluster.node(other)), connect(cluster.node(other)), |_| cluster.kill(lead));
     assert_eq!(ended.as_deref(), Some("40003"));
     cluster.restart(lead)?;
-    cluster.eventually("the split has ended", |client| Ok(client.query(UNDER_WAY)?.rows.is_empty()))?;
+    cluster.eventually("the split has finished", |client| Ok(client.query(UNDER_WAY)?.rows.is_empty()))?;
     let mut client = connect(cluster.node(other));
-    // It is given up if the site of an heir stays away for long.
+    // The first split is aborted if a target fragment's site is down for too long. In that case, run it again.
     let first = usize::from(rows(&mut client, NAMES).len() == 3);
     while_used(&cluster, |_| HASHED[first..4].iter().for_each(|sql| run(&mut client, sql)));
 

@@ -1,26 +1,28 @@
-//! Tables whose fragments change, each with a twin in one piece that gets the same statements in the same transactions.
+//! Tables that are repartitioned, each with an unfragmented twin that receives the same statements in the same
+//! transactions.
 //!
-//! Invariant: in any one snapshot, a table and its twin have the same rows, and give the same answers.
+//! Invariant: in any snapshot, a table and its twin have the same rows and return the same results.
 
 use atoll_e2e::asking::{rows, run};
 use atoll_e2e::rng::Rng;
 use atoll_e2e::wire::{Client, Error};
 use atoll_e2e::workload::Worker;
 
-/// Values of the fragmentation key.
+/// The number of distinct fragmentation key values.
 const KEYS: i64 = 40;
 
-/// Rows of each client at first.
+/// The initial number of rows per client.
 const ROWS: i64 = 150;
 
 pub const CLIENTS: i64 = 3;
 
-/// `$` is nothing for the tables, and `_twin` for their twins.
+/// Returns `sql` for a table and for its twin, with `$` replaced by nothing and by `_twin`, respectively.
 fn both(sql: &str) -> [String; 2] {
     [sql.replace('$', ""), sql.replace('$', "_twin")]
 }
 
-/// Makes `items`, fragmented by `k` as these statements go on, and `notes`, which lies with it by a column.
+/// Creates `items`, fragmented by `k` as `placement` specifies, and `notes`, colocated with it on the given column.
+/// Also creates their twins.
 pub fn create(client: &mut Client, placement: &str, notes_lie_by: &str) {
     let [items, twin] =
         both("CREATE TABLE items$ (id int PRIMARY KEY, k int NOT NULL, code int UNIQUE, n int, UNIQUE (k, id))");
@@ -40,7 +42,7 @@ pub fn create(client: &mut Client, placement: &str, notes_lie_by: &str) {
     fill.iter().flat_map(|sql| both(sql)).for_each(|sql| run(client, &sql));
 }
 
-/// Changes rows of its own in every way that matters to their place.
+/// A client that modifies its own rows in every way that affects their placement.
 pub struct Writer {
     first: i64,
     rng: Rng,
@@ -72,7 +74,7 @@ impl Worker for Writer {
     }
 }
 
-/// Compares a table with its twin in one statement, again and again.
+/// A client that repeatedly compares a table with its twin in one statement.
 pub struct Reader;
 
 impl Worker for Reader {
@@ -83,7 +85,7 @@ impl Worker for Reader {
     }
 }
 
-/// Compares all, by every way to a row, while nobody writes.
+/// Compares the tables with their twins using every access path. There must be no concurrent writes.
 pub fn audit(client: &mut Client) {
     let mut queries: Vec<String> = [
         "SELECT * FROM items$ ORDER BY id",

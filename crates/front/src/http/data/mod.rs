@@ -1,6 +1,7 @@
-//! `/data/…`: the rows of any table that has a primary key, by that key.
+//! `/data/…`: access by primary key to the rows of any table that has one.
 //!
-//! Invariant: each row has a path. Where a table or a key's first value is called as one of the two searches is, a character of it is written with `%`.
+//! Invariant: every row has a path. If a table name or a first key value collides with `query_index` or `scan_range`,
+//! the client percent-encodes one of its characters.
 
 pub(super) mod read;
 mod statement;
@@ -15,19 +16,19 @@ use axum::http::Method;
 use axum::response::Response;
 use statement::Statement;
 
-/// What a path under `/data` names.
+/// The resource that a path under `/data` identifies.
 #[derive(Clone, Copy)]
 pub(super) enum Target<'a> {
-    /// The rows of a table whose keys begin with these values.
+    /// The rows of a table whose primary key starts with `key`.
     Rows { table: &'a str, key: &'a [&'a str] },
-    /// Those in a range of keys.
+    /// The rows in a key range.
     Range { table: &'a str },
-    /// Those with a value in an index.
+    /// The rows with a given value in an indexed column.
     Index,
 }
 
 impl<'a> Target<'a> {
-    /// `parts`: those behind `/data`, decoded; `path`: as it was sent.
+    /// Resolves a path. `parts` holds the decoded segments after `/data`, and `path` is the raw request path.
     pub(super) fn of(parts: &'a [&'a str], path: &str) -> Option<Target<'a>> {
         match parts {
             [] | ["", ..] => None,
@@ -37,7 +38,7 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// As metrics call it.
+    /// Returns the route label used in metrics.
     pub(super) fn route(self) -> &'static str {
         match self {
             Target::Rows { key: [], .. } => "/data/{table}",
@@ -48,7 +49,7 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Answers a request there.
+/// Handles a request under `/data`.
 pub(super) async fn call(caller: &Caller<'_>, target: Target<'_>, request: Request) -> Result<Response, Failure> {
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let mut parameters = Parameters::of(&uri)?;
@@ -85,9 +86,11 @@ pub(super) async fn call(caller: &Caller<'_>, target: Target<'_>, request: Reque
 fn keyed<'a>(caller: &'a Caller<'_>, name: Option<&str>) -> Result<&'a Table, Failure> {
     let table = caller.table(name)?;
     if table.has_hidden_key() {
-        let error =
-            Error::unsupported(format!("table \"{}\" has no primary key, so its rows have no paths", table.name));
-        return Err(error.hint("Give it one, or use POST /query.").into());
+        let error = Error::unsupported(format!(
+            "cannot access table \"{}\" through /data because it has no primary key",
+            table.name
+        ));
+        return Err(error.hint("Add a primary key, or use POST /query.").into());
     }
     Ok(table)
 }

@@ -1,8 +1,9 @@
-//! Reading under `/data`: a row, or rows in the order of their keys, a page at a time.
+//! Reads under `/data`: a single row, or pages of rows in key order.
 //!
-//! Invariant: a page begins behind a key and not at a number, so a row that is there all the while is on exactly one page, whatever is written meanwhile.
+//! Invariant: pagination is by key, not by offset. A row that exists throughout appears on exactly one page, regardless
+//! of concurrent writes.
 
-#![expect(unused_qualifications, reason = "in what utoipa makes of `Paging`")]
+#![expect(unused_qualifications, reason = "triggered by the code that utoipa derives for `Paging`")]
 
 use super::statement::Statement;
 use crate::http::built_in::{Caller, Parameters, invalid};
@@ -21,10 +22,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use utoipa::{IntoParams, ToSchema};
 
-/// Rows of a page, unless the request says otherwise.
+/// Default number of rows per page.
 const DEFAULT_LIMIT: usize = 1000;
 
-/// A request that reads.
+/// A read request.
 pub(super) struct Reading<'a> {
     pub(super) caller: &'a Caller<'a>,
     pub(super) carried: Arc<Carried>,
@@ -33,41 +34,42 @@ pub(super) struct Reading<'a> {
     pub(super) uri: &'a Uri,
 }
 
-/// Rows in the order of their keys.
+/// A page of rows in primary key order.
 #[derive(Serialize, ToSchema)]
 struct Page {
-    /// Of a search in an index: the values that these rows have in the first column of their key, each once.
+    /// For an index lookup, the distinct values of the first primary key column in these rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<Value>>)]
     keys: Option<Vec<Box<RawValue>>>,
-    /// The rows, each an object with the columns' names.
+    /// The rows, as objects keyed by column name.
     #[schema(value_type = Vec<Object>)]
     data: Vec<Box<RawValue>>,
-    /// The path and query string of the next page. Null: this is the last.
+    /// The path and query string of the next page, or null on the last page.
     next: Option<String>,
 }
 
-/// Which page is wanted.
+/// Pagination parameters.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Paging {
-    /// Rows of the page, at most: 1000 if nothing is said, 10,000 at most.
+    /// The maximum number of rows in the page. Defaults to 1000 and cannot exceed 10,000.
     limit: Option<usize>,
-    /// The key behind which it begins, as `next` has it: once for each column that the request leaves open.
+    /// The key after which the page starts, as given in `next`. Repeat for each key column that the request does not
+    /// fix.
     #[param(required = false)]
     after: Vec<String>,
 }
 
-/// Gives the row of a key. With fewer values than the key has columns, gives a page of the rows whose keys begin so.
+/// Returns the row with a primary key. Given only a key prefix, returns a page of the matching rows.
 #[utoipa::path(
     get,
     path = "/data/{table}/{key}",
     params(
         ("table" = String, Path),
-        ("key" = String, Path, description = "The values of the primary key, with slashes between them"),
-        ("Atoll-Session" = Option<String>, Header, description = "As the last answer had it"),
+        ("key" = String, Path, description = "The primary key values, separated by slashes"),
+        ("Atoll-Session" = Option<String>, Header, description = "The session clock from the last response"),
     ),
-    responses((status = 200, description = "The row", body = Object), (status = "default", description = "404: there is none", body = ErrorAnswer)),
+    responses((status = 200, description = "The row", body = Object), (status = "default", description = "The request failed; 404 if the row does not exist", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn row(
@@ -81,31 +83,31 @@ pub(super) async fn row(
     Ok(([(header::CONTENT_TYPE, "application/json")], rows[1..rows.len() - 1].to_owned()).into_response())
 }
 
-/// Gives a page of a table's rows.
+/// Returns a page of a table's rows.
 #[utoipa::path(
     get,
     path = "/data/{table}",
-    params(("table" = String, Path), Paging, ("Atoll-Session" = Option<String>, Header, description = "As the last answer had it")),
-    responses((status = 200, description = "The page", body = Page), (status = "default", description = "It cannot be read", body = ErrorAnswer)),
+    params(("table" = String, Path), Paging, ("Atoll-Session" = Option<String>, Header, description = "The session clock from the last response")),
+    responses((status = 200, description = "The page", body = Page), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn rows(reading: Reading<'_>) -> Result<Response, Failure> {
     Ok(Json(reading.page().await?).into_response())
 }
 
-/// Gives a page of the rows whose keys begin with some values, and lie in a range in the next column.
+/// Returns a page of the rows that match a key prefix and a range on the next key column.
 #[utoipa::path(
     get,
     path = "/data/{table}/scan_range",
     params(
         ("table" = String, Path),
-        ("partition_key" = Option<Vec<String>>, Query, description = "The first values of the key"),
-        ("start_ck" = Option<String>, Query, description = "The least value in the key's next column"),
-        ("end_ck" = Option<String>, Query, description = "The greatest"),
+        ("partition_key" = Option<Vec<String>>, Query, description = "The leading primary key values"),
+        ("start_ck" = Option<String>, Query, description = "The inclusive lower bound for the next key column"),
+        ("end_ck" = Option<String>, Query, description = "The inclusive upper bound for the next key column"),
         Paging,
-        ("Atoll-Session" = Option<String>, Header, description = "As the last answer had it"),
+        ("Atoll-Session" = Option<String>, Header, description = "The session clock from the last response"),
     ),
-    responses((status = 200, description = "The page", body = Page), (status = "default", description = "It cannot be read", body = ErrorAnswer)),
+    responses((status = 200, description = "The page", body = Page), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn range(mut reading: Reading<'_>) -> Result<Response, Failure> {
@@ -113,7 +115,7 @@ pub(super) async fn range(mut reading: Reading<'_>) -> Result<Response, Failure>
     let first = parameters.all("partition_key");
     let Some(column) = statement.key.get(first.len()).copied() else {
         let error =
-            invalid(format!("partition_key leaves no column of the key ({}) for a range", statement.key_names()));
+            invalid(format!("partition_key must have fewer values than the primary key ({})", statement.key_names()));
         return Err(error.into());
     };
     statement.fix_key(&first)?;
@@ -125,18 +127,18 @@ pub(super) async fn range(mut reading: Reading<'_>) -> Result<Response, Failure>
     rows(reading).await
 }
 
-/// Gives a page of the rows that have a value in a column with which an index begins.
+/// Returns a page of the rows with a given value in the first column of an index.
 #[utoipa::path(
     get,
     path = "/data/query_index",
     params(
-        ("table" = Option<String>, Query, description = "`records`, if nothing is said"),
+        ("table" = Option<String>, Query, description = "The table name. Defaults to `records`"),
         ("field" = String, Query, description = "The column"),
         ("value" = String, Query),
         Paging,
-        ("Atoll-Session" = Option<String>, Header, description = "As the last answer had it"),
+        ("Atoll-Session" = Option<String>, Header, description = "The session clock from the last response"),
     ),
-    responses((status = 200, description = "The page", body = Page), (status = "default", description = "It cannot be read", body = ErrorAnswer)),
+    responses((status = 200, description = "The page", body = Page), (status = "default", description = "The request failed", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn index(mut reading: Reading<'_>) -> Result<Response, Failure> {
@@ -144,8 +146,8 @@ pub(super) async fn index(mut reading: Reading<'_>) -> Result<Response, Failure>
     let (table, first) = (statement.table, statement.key[0]);
     let column = statement.column(&parameters.required::<String>("field")?)?;
     if column.id != first.id && table.indexes.iter().all(|index| index.columns.first() != Some(&column.id)) {
-        let message = format!("table \"{}\" has no index that begins with \"{}\"", table.name, column.name);
-        return Err(Error::new(ErrorKind::UndefinedObject, message).hint("CREATE INDEX makes one.").into());
+        let message = format!("table \"{}\" has no index whose first column is \"{}\"", table.name, column.name);
+        return Err(Error::new(ErrorKind::UndefinedObject, message).hint("Use CREATE INDEX to create one.").into());
     }
     statement.compare(column, "=", parameters.required("value")?);
     let page = reading.page().await?;
@@ -162,17 +164,19 @@ impl Reading<'_> {
         let most = caller.queries.limits.max_http_rows;
         let limit = limit.unwrap_or(DEFAULT_LIMIT.min(most));
         if !(1..=most).contains(&limit) {
-            return Err(invalid(format!("a page has 1 to {most} rows")));
+            return Err(invalid(format!("limit must be between 1 and {most}")));
         }
         let open = statement.key[statement.fixed.len()..].to_vec();
         if !after.is_empty() && after.len() != open.len() {
-            let error =
-                invalid(format!("\"after\" is given once for each of the last {} columns of the key", open.len()));
-            return Err(error.hint("\"next\" of the page before has it."));
+            let error = invalid(format!(
+                "parameter \"after\" must be specified once for each of the last {} key columns",
+                open.len()
+            ));
+            return Err(error.hint("Use the \"next\" URL of the previous page."));
         }
         statement.after(after);
         let (table, filter) = (statement.table_name(), statement.filter());
-        // One more tells whether there is another page.
+        // Fetch one extra row to detect whether there is another page.
         let sql = format!("SELECT * FROM {table}{filter} ORDER BY {} LIMIT {}", statement.key_names(), limit + 1);
         let answer = caller.ask(sql, statement.params, Terms { carried, ..Terms::default() }).await?;
         let mut data: Vec<Box<RawValue>> = serde_json::from_str(answer.data.get()).map_err(unreadable)?;
@@ -183,7 +187,7 @@ impl Reading<'_> {
     }
 }
 
-/// The same request, for what comes behind a row.
+/// Returns the URL of the page that starts after `row`.
 fn behind(uri: &Uri, row: &RawValue, open: &[&Column]) -> Result<String> {
     let is_after = |pair: &str| percent_decode_str(pair.split('=').next().unwrap_or_default()).eq(*b"after");
     let kept = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty() && !is_after(pair));
@@ -197,9 +201,9 @@ fn behind(uri: &Uri, row: &RawValue, open: &[&Column]) -> Result<String> {
 
 fn field(row: &RawValue, column: &Column) -> Result<Box<RawValue>> {
     let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(row.get()).map_err(unreadable)?;
-    fields.remove(&column.name).ok_or_else(|| Error::internal(format!("a row has no \"{}\"", column.name)))
+    fields.remove(&column.name).ok_or_else(|| Error::internal(format!("result row has no column \"{}\"", column.name)))
 }
 
 fn unreadable(error: serde_json::Error) -> Error {
-    Error::internal(format!("the answer is not JSON: {error}"))
+    Error::internal(format!("query result is not valid JSON: {error}"))
 }

@@ -1,6 +1,6 @@
-//! The statement of a request under `/data`, while it is put together.
+//! Builds the SQL statement for a request under `/data`.
 //!
-//! Invariant: its text has names from the catalog and numbers of parameters, and nothing that a request has said.
+//! Invariant: the SQL text contains only catalog identifiers and parameter placeholders, never text from the request.
 
 use crate::http::Failure;
 use crate::http::built_in::quoted;
@@ -10,29 +10,30 @@ use axum::http::StatusCode;
 
 pub(super) struct Statement<'a> {
     pub(super) table: &'a Table,
-    /// The columns of the primary key.
+    /// The primary key columns.
     pub(super) key: Vec<&'a Column>,
-    /// The values that the first of those have.
+    /// The values of the leading key columns that the request fixes.
     pub(super) fixed: Vec<String>,
     conditions: Vec<String>,
     pub(super) params: Vec<Given>,
 }
 
 impl<'a> Statement<'a> {
-    /// About all rows, so far.
+    /// Creates a statement that matches all rows of `table`.
     pub(super) fn about(table: &'a Table) -> Self {
         let key = table.key_positions().into_iter().map(|at| &table.columns[at]).collect();
         Statement { table, key, fixed: vec![], conditions: vec![], params: vec![] }
     }
 
-    /// About those whose keys begin with these values.
+    /// Restricts the statement to rows whose key starts with `values`.
     ///
     /// # Errors
-    /// 404: keys are shorter.
+    /// 404 if there are more values than key columns.
     pub(super) fn fix_key(&mut self, values: &[impl AsRef<str>]) -> Result<(), Failure> {
         if values.len() > self.key.len() {
-            let message = format!("the key of table \"{}\" is ({})", self.table.name, self.key_names());
-            let error = Error::new(ErrorKind::UndefinedObject, message).hint("A slash in a value is written %2F.");
+            let message =
+                format!("too many values for the primary key of table \"{}\" ({})", self.table.name, self.key_names());
+            let error = Error::new(ErrorKind::UndefinedObject, message).hint("Encode a slash within a value as %2F.");
             return Err(Failure::with_status(StatusCode::NOT_FOUND, error));
         }
         for (at, value) in values.iter().enumerate() {
@@ -46,17 +47,17 @@ impl<'a> Statement<'a> {
         self.fixed.len() == self.key.len()
     }
 
-    /// About those of them whose column compares so.
+    /// Adds the condition `column operator value`.
     pub(super) fn compare(&mut self, column: &Column, operator: &'static str, value: String) {
         let value = self.parameter(Given::Texts(vec![value]));
         self.conditions.push(format!("{} {operator} {value}", quoted(&column.name)));
     }
 
-    /// About those of them that come after a key, of which the values are given that are not fixed.
+    /// Restricts the statement to rows after a key. `values` holds the key columns that are not fixed.
     pub(super) fn after(&mut self, values: Vec<String>) {
         let names: Vec<String> = self.key[self.fixed.len()..].iter().map(|column| quoted(&column.name)).collect();
         let values: Vec<String> = values.into_iter().map(|value| self.parameter(Given::Texts(vec![value]))).collect();
-        // With `>=` apart, so that a scan can begin there.
+        // The separate `>=` condition lets the scan start at that key.
         let condition = names.iter().zip(values).rfold(None, |rest, (name, value)| {
             Some(match rest {
                 None => format!("{name} > {value}"),
@@ -66,16 +67,16 @@ impl<'a> Statement<'a> {
         self.conditions.extend(condition);
     }
 
-    /// What stands for a value in the text.
+    /// Adds a parameter and returns its placeholder.
     pub(super) fn parameter(&mut self, value: Given) -> String {
         self.params.push(value);
         format!("${}", self.params.len())
     }
 
-    /// The column that a request calls so: by its name, or by that in camel case.
+    /// Looks up a column by its name or by the camel case form of its name.
     ///
     /// # Errors
-    /// 42703
+    /// 42703 if there is no such column.
     pub(super) fn column(&self, name: &str) -> Result<&'a Column> {
         let named = |name: &str| self.table.columns.iter().find(|column| column.name == name);
         named(name).or_else(|| named(&snake_case(name))).ok_or_else(|| {
@@ -85,7 +86,7 @@ impl<'a> Statement<'a> {
         })
     }
 
-    /// The table, which no system table of that name hides.
+    /// Returns the schema-qualified table name, so that a system table cannot shadow it.
     pub(super) fn table_name(&self) -> String {
         format!("public.{}", quoted(&self.table.name))
     }
@@ -94,7 +95,7 @@ impl<'a> Statement<'a> {
         self.key.iter().map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", ")
     }
 
-    /// The WHERE clause, if there is any, with a space before it.
+    /// Returns the WHERE clause with a leading space, or an empty string if there are no conditions.
     pub(super) fn filter(&self) -> String {
         if self.conditions.is_empty() { String::new() } else { format!(" WHERE {}", self.conditions.join(" AND ")) }
     }

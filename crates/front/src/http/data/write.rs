@@ -1,6 +1,6 @@
-//! Writing under `/data`: one row for each request.
+//! Writes under `/data`. Each request writes one row.
 //!
-//! Invariant: a request with an `Idempotency-Key` counts once or is refused; it is never taken as if it had none.
+//! Invariant: a request with an `Idempotency-Key` is applied at most once or is rejected. The header is never ignored.
 
 use super::statement::Statement;
 use crate::http::built_in::{Caller, Parameters, invalid, quoted};
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use utoipa::ToSchema;
 
-/// A request that writes.
+/// A write request.
 pub(super) struct Writing<'a> {
     pub(super) caller: &'a Caller<'a>,
     pub(super) carried: Arc<Carried>,
@@ -28,34 +28,33 @@ pub(super) struct Writing<'a> {
     pub(super) parameters: Parameters,
 }
 
-/// The fields of a body.
+/// The fields of a JSON request body.
 type Fields = BTreeMap<String, Box<RawValue>>;
 
-/// A write that is committed.
+/// The result of a committed write.
 #[derive(Serialize, ToSchema)]
 struct Written {
-    /// Always true here.
+    /// Always true.
     success: bool,
-    /// The row that was inserted, with its defaults, for a caller who may read it.
+    /// The inserted row, including default values. Present only if the caller may read the table.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     row: Option<Box<RawValue>>,
-    /// Of a write to a leaderless table.
+    /// The acknowledgment counts. Present only for a leaderless table.
     #[serde(skip_serializing_if = "Option::is_none")]
     achieved: Option<Achieved>,
 }
 
-/// The request id of a write.
+/// Returns the request ID from the `Idempotency-Key` header, if present.
 ///
 /// # Errors
-/// 22023 for what is none; 0A000 where the table keeps none.
+/// 22023 for an invalid key, or 0A000 if the table is not leaderless.
 pub(super) fn request_id<'a>(table: &Table, headers: &'a HeaderMap) -> Result<Option<&'a str>> {
     let Some(key) = headers.get(once::HEADER) else { return Ok(None) };
     if table.leaderless().is_none() {
-        let message = format!("table \"{}\" is not leaderless, and knows no Idempotency-Key", table.name);
-        return Err(
-            Error::unsupported(message).hint("Leave the header out, or write through an endpoint, which takes it.")
-        );
+        let message =
+            format!("Idempotency-Key is not supported for table \"{}\" because it is not leaderless", table.name);
+        return Err(Error::unsupported(message).hint("Omit the header, or write through an endpoint."));
     }
     once::key(key).map(Some)
 }
@@ -66,11 +65,11 @@ pub(super) fn request_id<'a>(table: &Table, headers: &'a HeaderMap) -> Result<Op
     path = "/data/{table}",
     params(
         ("table" = String, Path),
-        ("Atoll-Session" = Option<String>, Header, description = "As the last answer had it"),
-        ("Idempotency-Key" = Option<String>, Header, description = "At a leaderless table: the request counts once, however often it is sent"),
+        ("Atoll-Session" = Option<String>, Header, description = "The session clock from the last response"),
+        ("Idempotency-Key" = Option<String>, Header, description = "For leaderless tables: retries with the same key are applied only once"),
     ),
-    request_body(content = Object, description = "Values by the names of their columns"),
-    responses((status = 201, description = "It is committed", body = Written), (status = "default", description = "409: the key is there", body = ErrorAnswer)),
+    request_body(content = Object, description = "The values, keyed by column name"),
+    responses((status = 201, description = "The write was committed", body = Written), (status = "default", description = "The request failed; 409 if the key already exists", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn insert(writing: Writing<'_>, request: Request) -> Result<Response, Failure> {
@@ -91,18 +90,18 @@ pub(super) async fn insert(writing: Writing<'_>, request: Request) -> Result<Res
     commit(caller, carried, sql, statement.params, StatusCode::CREATED).await
 }
 
-/// Changes the columns of a row that the query string or the body names.
+/// Updates a row with the column values from the query string or the body.
 #[utoipa::path(
     put,
     path = "/data/{table}/{key}",
     params(
         ("table" = String, Path),
-        ("key" = String, Path, description = "The values of the primary key, with slashes between them"),
-        ("Atoll-Session" = Option<String>, Header, description = "As the last answer had it"),
-        ("Idempotency-Key" = Option<String>, Header, description = "At a leaderless table: the request counts once, however often it is sent"),
+        ("key" = String, Path, description = "The primary key values, separated by slashes"),
+        ("Atoll-Session" = Option<String>, Header, description = "The session clock from the last response"),
+        ("Idempotency-Key" = Option<String>, Header, description = "For leaderless tables: retries with the same key are applied only once"),
     ),
-    request_body(content = Option<Object>, description = "Values by the names of their columns"),
-    responses((status = 200, description = "It is committed", body = Written), (status = "default", description = "404: there is no such row", body = ErrorAnswer)),
+    request_body(content = Option<Object>, description = "The values, keyed by column name"),
+    responses((status = 200, description = "The write was committed", body = Written), (status = "default", description = "The request failed; 404 if the row does not exist", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn update(writing: Writing<'_>, request: Request) -> Result<Response, Failure> {
@@ -113,16 +112,16 @@ pub(super) async fn update(writing: Writing<'_>, request: Request) -> Result<Res
             assignments.push(format!("{} = {}", quoted(&column.name), statement.parameter(value)));
             continue;
         };
-        // A row may be sent back as it was read.
+        // Accept unchanged key columns, so that a client can send back a row that it has read.
         let (ty, in_path) = (column.ty.of_parameter(), Given::Texts(vec![statement.fixed[at].clone()]));
         if !value.value(&ty, &Zone::UTC)?.matches(&in_path.value(&ty, &Zone::UTC)?) {
-            let error = invalid(format!("\"{}\" is part of the key, and differs from the path", column.name));
-            return Err(error.hint("Delete the row, and insert another.").into());
+            let error = invalid(format!("value of primary key column \"{}\" does not match the path", column.name));
+            return Err(error.hint("To change the key, delete the row and insert a new one.").into());
         }
     }
     if assignments.is_empty() {
-        let error = Error::new(ErrorKind::UndefinedParameter, "the request names no column to change");
-        return Err(error.hint("Give values as ?column=value, or as a JSON object.").into());
+        let error = Error::new(ErrorKind::UndefinedParameter, "no columns to update were specified");
+        return Err(error.hint("Specify values as ?column=value or as a JSON object.").into());
     }
     let sql = format!("UPDATE {} SET {}{}", statement.table_name(), assignments.join(", "), statement.filter());
     commit(caller, carried, sql, statement.params, StatusCode::OK).await
@@ -134,11 +133,11 @@ pub(super) async fn update(writing: Writing<'_>, request: Request) -> Result<Res
     path = "/data/{table}/{key}",
     params(
         ("table" = String, Path),
-        ("key" = String, Path, description = "The values of the primary key, with slashes between them"),
-        ("Atoll-Session" = Option<String>, Header, description = "As the last answer had it"),
-        ("Idempotency-Key" = Option<String>, Header, description = "At a leaderless table: the request counts once, however often it is sent"),
+        ("key" = String, Path, description = "The primary key values, separated by slashes"),
+        ("Atoll-Session" = Option<String>, Header, description = "The session clock from the last response"),
+        ("Idempotency-Key" = Option<String>, Header, description = "For leaderless tables: retries with the same key are applied only once"),
     ),
-    responses((status = 200, description = "It is committed", body = Written), (status = "default", description = "404: there is no such row", body = ErrorAnswer)),
+    responses((status = 200, description = "The write was committed", body = Written), (status = "default", description = "The request failed; 404 if the row does not exist", body = ErrorAnswer)),
     security((), ("basic" = []), ("bearer" = [])),
 )]
 pub(super) async fn delete(writing: Writing<'_>, request: Request) -> Result<Response, Failure> {
@@ -149,7 +148,7 @@ pub(super) async fn delete(writing: Writing<'_>, request: Request) -> Result<Res
     commit(caller, carried, sql, statement.params, StatusCode::OK).await
 }
 
-/// The columns that a request gives values for, each once.
+/// Collects the column values from the query string and the body. Rejects duplicate columns.
 fn columns<'a>(
     statement: &Statement<'a>,
     texts: Vec<(String, String)>,
@@ -160,11 +159,14 @@ fn columns<'a>(
     for (name, value) in texts.chain(fields.into_iter().map(|(name, json)| (name, Given::Document(json)))) {
         let column = statement.column(&name)?;
         if given.iter().any(|(known, _)| known.id == column.id) {
-            return Err(Error::new(ErrorKind::DuplicateColumn, format!("\"{}\" is given more than once", column.name)));
+            return Err(Error::new(
+                ErrorKind::DuplicateColumn,
+                format!("column \"{}\" specified more than once", column.name),
+            ));
         }
         given.push((column, value));
     }
-    // One text, and so one plan, in whichever order they come.
+    // Sort the columns so that the SQL text, and thus the cached plan, does not depend on their order in the request.
     given.sort_by_key(|(column, _)| column.id);
     Ok(given)
 }

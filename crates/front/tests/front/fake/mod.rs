@@ -1,6 +1,6 @@
-//! A database without an engine: a few made-up statements, enough to drive every path of the entrances.
+//! A fake database without an engine. Its few statements exercise every code path of the listeners.
 
-#![allow(dead_code, clippy::unwrap_used, reason = "shared by several tests, each of which uses a part")]
+#![allow(dead_code, clippy::unwrap_used, reason = "shared by several tests, each of which uses only part of it")]
 
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
 use arrow_schema::{Schema, SchemaRef};
@@ -16,23 +16,23 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// What the fake remembers.
+/// The shared state of the fake database.
 pub struct Fake {
-    /// Batches that a COPY brought, once it was finished.
+    /// The batches of completed COPY statements.
     pub copied: Mutex<Vec<RecordBatch>>,
-    /// INSERTs that were committed.
+    /// The number of committed INSERTs.
     pub committed: AtomicU64,
-    /// Sessions that are open.
+    /// The number of open sessions.
     pub sessions: AtomicU64,
-    /// `SLEEP`s that have begun.
+    /// The number of `SLEEP` statements started.
     pub sleeping: AtomicU64,
-    /// `SLEEP`s that were cancelled.
+    /// The number of `SLEEP` statements cancelled.
     pub cancelled: AtomicU64,
-    /// An endless result was dropped.
+    /// Set when the stream of `SELECT ENDLESS` is dropped.
     pub dropped: Arc<AtomicBool>,
     /// The verifier of alice's password.
     pub alice: Mutex<String>,
-    /// What endpoints there are.
+    /// The catalog, which defines the endpoints.
     pub catalog: Mutex<Arc<Catalog>>,
 }
 
@@ -52,7 +52,7 @@ impl Fake {
     }
 }
 
-/// The database as `front` wants it.
+/// Implements `Database` on top of [`Fake`].
 pub struct FakeDatabase(pub Arc<Fake>);
 
 #[dyn_async]
@@ -112,7 +112,7 @@ pub fn column(name: &str, ty: SqlType) -> ResultColumn {
     ResultColumn::new(name, ty)
 }
 
-/// One value of each type, and its text.
+/// Returns one value of each type, with its text format.
 pub fn one_of_each() -> Vec<(ResultColumn, Value, &'static str)> {
     let array = |t: SqlType| SqlType::Array(Box::new(t));
     vec![
@@ -145,7 +145,7 @@ pub fn one_of_each() -> Vec<(ResultColumn, Value, &'static str)> {
     ]
 }
 
-/// Columns and schema of `SELECT SERIES` and of the table that is copied.
+/// Returns the columns and schema of `SELECT SERIES` and of the COPY table.
 pub fn series_columns() -> (Vec<ResultColumn>, SchemaRef) {
     let columns = vec![column("n", SqlType::Int8), column("t", SqlType::Text)];
     let fields: Vec<_> = columns.iter().map(|c| c.ty.field(&c.name, true)).collect();
@@ -174,7 +174,7 @@ struct Sink {
 #[dyn_async]
 impl RowSink for Sink {
     async fn push(&mut self, batch: RecordBatch) -> Result<()> {
-        // Gives other tasks a chance, as a real engine would.
+        // Yield to other tasks, as a real engine would.
         tokio::task::yield_now().await;
         self.batches.push(batch);
         Ok(())

@@ -1,6 +1,6 @@
-//! A client that says exactly what it is told to, byte for byte.
+//! A wire protocol client that sends raw bytes.
 
-#![allow(dead_code, clippy::unwrap_used, reason = "shared by several tests, each of which uses a part")]
+#![allow(dead_code, clippy::unwrap_used, reason = "shared by several tests, each of which uses only part of it")]
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// A field of an ErrorResponse or NoticeResponse.
+    /// Returns a field of an ErrorResponse or NoticeResponse.
     pub fn field(&self, tag: u8) -> Option<String> {
         let found = self.body.split(|b| *b == 0).find(|f| f.first() == Some(&tag))?;
         Some(String::from_utf8_lossy(&found[1..]).into_owned())
@@ -96,7 +96,7 @@ impl Raw {
         Raw { stream: TcpStream::connect(addr).await.unwrap() }
     }
 
-    /// Logged in, everything up to ReadyForQuery read.
+    /// Connects, logs in and reads up to ReadyForQuery.
     pub async fn ready(addr: SocketAddr) -> Raw {
         let mut raw = Raw::open(addr).await;
         raw.send(&startup(V3, &[("user", "atoll"), ("database", "atoll")])).await;
@@ -108,7 +108,7 @@ impl Raw {
         self.stream.write_all(bytes).await.unwrap();
     }
 
-    /// The next message; `None` when the server has closed the connection.
+    /// Returns the next message, or `None` if the server has closed the connection.
     pub async fn next(&mut self) -> Option<Answer> {
         let read = async {
             let tag = self.stream.read_u8().await.ok()?;
@@ -117,13 +117,13 @@ impl Raw {
             self.stream.read_exact(&mut body).await.ok()?;
             Some(Answer { tag: tag as char, body })
         };
-        tokio::time::timeout(Duration::from_secs(20), read).await.expect("the server answers")
+        tokio::time::timeout(Duration::from_secs(20), read).await.expect("the server should respond")
     }
 
     pub async fn until_ready(&mut self) -> Vec<Answer> {
         let mut answers = Vec::new();
         loop {
-            let answer = self.next().await.expect("the connection stays");
+            let answer = self.next().await.expect("the connection should stay open");
             let ready = answer.tag == 'Z';
             answers.push(answer);
             if ready {
@@ -132,7 +132,7 @@ impl Raw {
         }
     }
 
-    /// Sends, and gives the tags of the answers up to ReadyForQuery.
+    /// Sends `bytes` and returns the tags of the responses up to ReadyForQuery.
     pub async fn tags(&mut self, bytes: &[u8]) -> String {
         self.send(bytes).await;
         self.until_ready().await.iter().map(|a| a.tag).collect()

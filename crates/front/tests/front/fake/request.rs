@@ -1,4 +1,4 @@
-//! An HTTP client for one request.
+//! A minimal HTTP client.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -6,7 +6,7 @@ use atoll_http::{Body, Connection, Request};
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
 
-/// One request with these header lines; gives status and body.
+/// Sends one request with the given header lines. Returns the status and body.
 pub async fn request(addr: SocketAddr, method: &str, path: &str, headers: &[&str], body: &str) -> (u16, String) {
     let mut request = Request::builder().method(method).uri(path);
     for (name, value) in headers.iter().map(|line| line.split_once(':').unwrap()) {

@@ -1,4 +1,4 @@
-//! A client that encrypts, and the certificate it trusts: for `localhost`, for tests only.
+//! A TLS client, and the test-only `localhost` certificate that it trusts.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

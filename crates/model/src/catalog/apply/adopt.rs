@@ -1,18 +1,19 @@
-//! Adoption: copies of fragments that are tables of a site's own, there before Atoll.
+//! Adoption of existing tables in external databases as fragment replicas.
 //!
-//! Invariant: a table of a site is at most one copy of one fragment, so what Atoll knows of its rows stays true while only Atoll writes it.
+//! Invariant: an external table backs at most one replica of one fragment. Atoll's metadata about its rows therefore
+//! stays valid as long as only Atoll writes to it.
 
 use super::names;
 use crate::catalog::{Catalog, Table};
 use crate::{Error, ErrorKind, Result, SiteEngine, SiteId};
 use std::collections::BTreeMap;
 
-/// Bytes of `schema.name` at most: two names of PostgreSQL's length and a point.
+/// The maximum length of `schema.name` in bytes: two PostgreSQL identifiers and a dot.
 const MAX_NAME: usize = 127;
 
 impl Catalog {
-    /// [`Fragment::adopted`](crate::Fragment::adopted) of a new fragment whose copies are at these sites; the definition of `table` is
-    /// complete but for the fragment.
+    /// Validates an adoption and returns the value of [`Fragment::adopted`](crate::Fragment::adopted) for a new
+    /// fragment with replicas on `sites`. The definition of `table` must be complete except for that fragment.
     pub(super) fn adopted(
         &self,
         table: &Table,
@@ -22,43 +23,43 @@ impl Catalog {
     ) -> Result<BTreeMap<SiteId, String>> {
         let Some(name) = name else { return Ok(BTreeMap::new()) };
         let [site] = sites else {
-            return Err(Error::new(ErrorKind::InvalidParameterValue, "a table is adopted at one site")
-                .hint("Name the site: TABLESPACE site OPTIONS (table 'schema.name')."));
+            return Err(Error::new(ErrorKind::InvalidParameterValue, "adopting a table requires exactly one site")
+                .hint("Specify the site with TABLESPACE site OPTIONS (table 'schema.name')."));
         };
-        let Some(at) = self.sites.get(site) else { return Err(Error::internal(format!("there is no site {site}"))) };
+        let Some(at) = self.sites.get(site) else { return Err(Error::internal(format!("site {site} does not exist"))) };
         let member = self.stored_at(*site).first().and_then(|member| self.sites.get(member));
         let engine = member.map_or(at.engine, |member| member.engine);
         if engine == SiteEngine::Embedded {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
-                format!("site \"{}\" has no tables that could be adopted: it is Atoll's own", at.name),
+                format!("cannot adopt a table from embedded site \"{}\"", at.name),
             ));
         }
         if table.has_hidden_key() {
             return Err(Error::new(
                 ErrorKind::InvalidTableDefinition,
-                format!("table \"{}\" needs a primary key, to adopt a table of a site", table.name),
+                format!("table \"{}\" must have a primary key to adopt an external table", table.name),
             )
-            .hint("Declare the columns of a unique index of the site's table as PRIMARY KEY."));
+            .hint("Declare the columns of one of the external table's unique indexes as the PRIMARY KEY."));
         }
         if foreign_keys {
             return Err(Error::unsupported(format!(
-                "adopting rows into table \"{}\", which has foreign keys",
+                "cannot adopt rows into table \"{}\" because it has foreign keys",
                 table.name
             ))
-            .hint("Adopt first, then ALTER TABLE … ADD FOREIGN KEY, which checks the rows."));
+            .hint("Adopt the table first, then use ALTER TABLE … ADD FOREIGN KEY, which validates the rows."));
         }
         let full = full_name(engine, name)?;
         if let Some(other) = self.adopter(*site, &full) {
             return Err(Error::new(
                 ErrorKind::DuplicateTable,
-                format!("table {full} of site \"{}\" is adopted already, by \"{other}\"", at.name),
+                format!("table {full} of site \"{}\" is already adopted by \"{other}\"", at.name),
             ));
         }
         Ok([(*site, full)].into())
     }
 
-    /// The fragment that has adopted a site's table.
+    /// Returns the name of the fragment that has adopted the external table `full`, if any.
     fn adopter(&self, site: SiteId, full: &str) -> Option<&str> {
         let mut fragments = self.tables.values().flat_map(|t| &t.fragments);
         let here = self.stored_at(site);
@@ -68,15 +69,18 @@ impl Catalog {
     }
 }
 
-/// A table's name with its schema, spelled as the site spells it.
+/// Validates the name of an external table and, for PostgreSQL, adds the default schema if it has none. Case is
+/// preserved.
 fn full_name(engine: SiteEngine, name: &str) -> Result<String> {
     let (schema, table) = name.split_once('.').unwrap_or(("-", name));
     if schema.is_empty() || table.is_empty() || name.contains('\0') || name.len() > MAX_NAME {
-        return Err(Error::new(ErrorKind::InvalidParameterValue, format!("{name:?} is no name of a table of a site"))
-            .hint("OPTIONS (table 'schema.name'), spelled as the site spells them."));
+        return Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid external table name {name:?}"))
+            .hint(
+                "Specify OPTIONS (table 'schema.name'), with both names spelled exactly as in the external database.",
+            ));
     }
     names::check(table)?;
-    // Elsewhere a table without a schema is one of the database that the site is.
+    // In other engines, an unqualified name refers to a table in the site's own database.
     let bare = engine == SiteEngine::Postgres && !name.contains('.');
     Ok(if bare { format!("public.{name}") } else { name.to_owned() })
 }

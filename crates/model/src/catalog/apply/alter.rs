@@ -91,7 +91,8 @@ impl Catalog {
     pub(super) fn replace_table(&mut self, name: &str, from: &str) -> Result<()> {
         let (new, old) = (self.table_named(name)?.id, self.table_named(from)?.id);
         self.take_sequences(name, from)?;
-        // Views name the table in their text, which holds again in the end. Until then they would forbid both steps.
+        // Views refer to the table by name, so they are valid again after the rename. Remove them temporarily, because
+        // they would block both the drop and the rename.
         let readers: Vec<_> = self.views.values().filter(|view| view.depends_on.contains(&old)).cloned().collect();
         self.views.retain(|_, view| !view.depends_on.contains(&old));
         self.drop_table(from, false)?;
@@ -105,7 +106,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// A table that is made anew takes over the sequences of the old one, by the names of their columns.
+    /// Transfers the sequences owned by table `from` to its replacement `name`, matching columns by name.
     fn take_sequences(&mut self, name: &str, from: &str) -> Result<()> {
         let (mut table, from) = ((*self.table_named(name)?).clone(), self.table_named(from)?);
         let owned = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(owner, _)| owner == from.id));
@@ -129,10 +130,9 @@ impl Catalog {
             ));
         }
         if column.identity.is_some() {
-            return Err(Error::unsupported(
-                "ADD COLUMN with a serial or identity: the rows that are there would need values",
-            )
-            .hint("Add a plain column, UPDATE it from a sequence, and SET DEFAULT nextval(...)."));
+            return Err(Error::unsupported("ADD COLUMN is not supported for serial or identity columns").hint(
+                "Add a regular column, fill it from a sequence with UPDATE, and then use SET DEFAULT nextval(...).",
+            ));
         }
         self.add_column(table, column)
     }
@@ -146,7 +146,7 @@ impl Catalog {
                 "cannot drop column \"{name}\" because it is in the primary key of relation \"{}\"",
                 table.name
             ))
-            .hint("Rows are stored in the order of the primary key: make a new table, and INSERT … SELECT."));
+            .hint("Rows are stored in primary key order. Create a new table and copy the rows with INSERT … SELECT."));
         }
         let object = format!("column {name} of table {}", table.name);
         self.release_readers(&object, &table, name, cascade)?;
@@ -186,7 +186,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Refuses to drop a column that decides where rows lie, of this table or of those derived from it.
+    /// Checks that a column is not part of the fragmentation key of this table or referenced by that of a derived
+    /// table.
     fn check_not_placed_by(&self, table: &Table, id: ColumnId) -> Result<()> {
         let name = table.column_names(&[id]).concat();
         let own = match &table.fragmentation {
@@ -217,7 +218,7 @@ impl Catalog {
         }
     }
 
-    /// Drops the views that may read a column, or refuses because of them.
+    /// Drops the views and stored statements that may read a column. Without `cascade`, fails if there are any.
     fn release_readers(&mut self, object: &str, table: &Table, column: &str, cascade: bool) -> Result<()> {
         let readers: Vec<_> = self
             .views
@@ -233,7 +234,7 @@ impl Catalog {
         }
         stored.iter().try_for_each(|stored| self.remove_stored(stored))?;
         for view in readers {
-            // Another of them may have taken it along.
+            // An earlier cascading drop may already have removed this view.
             if self.views.contains_key(&view.id) {
                 self.drop_view(&view.name, true)?;
             }
@@ -241,23 +242,25 @@ impl Catalog {
         Ok(())
     }
 
-    /// The endpoints and consumers that may read a table, or one of its columns.
+    /// Returns the endpoints, consumers and materialized views that may read a table or one of its columns.
     fn stored_reading(&self, table: &Table, column: Option<&str>) -> Vec<Stored> {
         let mut stored = self.stored_on(|id| *id == table.id);
         stored.retain(|stored| column.is_none_or(|column| words::may_read_column(stored.text(), column)));
         stored
     }
 
-    /// Why something that an endpoint or a consumer reads cannot get another name.
+    /// Checks that no stored statement may read the table or column that is being renamed.
     fn check_unread(&self, table: &Table, column: Option<&str>, what: &str) -> Result<()> {
         let Some(stored) = self.stored_reading(table, column).pop() else { return Ok(()) };
         let hint = match stored {
-            Stored::Endpoint(_) | Stored::Materialized(..) => "Drop that, rename it, and create that anew.",
+            Stored::Endpoint(_) | Stored::Materialized(..) => {
+                "Drop the dependent object before the rename and recreate it afterwards."
+            }
             Stored::Consumer(_) => {
-                "CREATE OR REPLACE CONSUMER gives it another statement, and the events that wait go on waiting."
+                "Use CREATE OR REPLACE CONSUMER to change its statement. Pending events are preserved."
             }
         };
-        Err(Error::unsupported(format!("cannot rename {what} while {} may read it", stored.name())).hint(hint))
+        Err(Error::unsupported(format!("cannot rename {what} because {} may read it", stored.name())).hint(hint))
     }
 
     fn rename_column(&mut self, table: &mut Table, from: &str, to: &str) -> Result<()> {
@@ -273,10 +276,10 @@ impl Catalog {
             self.views.values().find(|v| v.depends_on.contains(&table.id) && words::may_read_column(&v.query, from));
         if let Some(view) = reader {
             return Err(Error::unsupported(format!(
-                "cannot rename column \"{from}\" while view \"{}\" may read it",
+                "cannot rename column \"{from}\" because view \"{}\" may read it",
                 view.name
             ))
-            .hint("Drop the view, rename the column, and create the view anew."));
+            .hint("Drop the view, rename the column, and recreate the view."));
         }
         self.check_unread(table, Some(from), &format!("column \"{from}\""))?;
         table.columns[at].name = to.into();
@@ -291,10 +294,10 @@ impl Catalog {
         self.check_free(to)?;
         if let Some(view) = self.views.values().find(|v| v.depends_on.contains(&table.id)) {
             return Err(Error::unsupported(format!(
-                "cannot rename table \"{}\" while view \"{}\" reads it",
+                "cannot rename table \"{}\" because view \"{}\" reads it",
                 table.name, view.name
             ))
-            .hint("Drop the view, rename the table, and create the view anew."));
+            .hint("Drop the view, rename the table, and recreate the view."));
         }
         self.check_unread(table, None, &format!("table \"{}\"", table.name))?;
         self.names.remove(&table.name);
@@ -306,7 +309,9 @@ impl Catalog {
     fn drop_constraint(&mut self, mut table: Table, name: &str) -> Result<()> {
         if table.primary_key.as_deref() == Some(name) {
             return Err(Error::unsupported(format!("cannot drop the primary key of relation \"{}\"", table.name))
-                .hint("Rows are stored in its order: make a new table, and INSERT … SELECT."));
+                .hint(
+                    "Rows are stored in primary key order. Create a new table and copy the rows with INSERT … SELECT.",
+                ));
         }
         if table.indexes.iter().any(|i| i.constraint && i.name == name) {
             return self.remove_index(table, name, false);
@@ -322,7 +327,7 @@ impl Catalog {
                         table.name
                     ),
                 )
-                .detail("The table's rows lie where the rows that they refer to lie, so these must exist."));
+                .detail("Each row is stored with the parent row that it references, so the parent row must exist."));
             }
         } else if let Some(at) = table.checks.iter().position(|c| c.name == name) {
             table.checks.remove(at);

@@ -1,4 +1,4 @@
-//! The table of blobs.
+//! Creates the table that stores blob metadata.
 
 use crate::catalog::{BLOBS, Catalog, NewColumn, NewTable};
 use crate::{Result, SqlType};

@@ -1,15 +1,19 @@
-//! Copies that come and go while tables are in use: moves of fragments, and copies that are set aside while their sites are down.
+//! Online changes to the replicas of a fragment: moves, and marking replicas stale while their site is down.
 //!
-//! Invariants: a fragment always has a serving copy, and a site is in at most one of `replicas`, `joining` and `behind`; corresponding
-//! fragments of co-located tables have their serving copies at the same sites at any time, so they are moved, set aside and brought back
-//! together; what a definition promises of its rows is never built on a copy that may be out of date.
+//! Invariants:
+//! - A fragment always has a serving replica. A site appears in at most one of `replicas`, `joining` and `behind`.
+//! - Corresponding fragments of co-located tables always have their serving replicas on the same sites, so they are
+//!   moved, marked stale and restored together.
+//! - A table's definition cannot change while one of its replicas may be stale, so constraints are never built on stale
+//!   rows.
 
 use crate::catalog::{Building, Catalog, Fragment, OnReplicaDown, Table};
 use crate::{CatalogVersion, Error, ErrorKind, Fragmentation, RelationId, Result, SiteId};
 use std::sync::Arc;
 
 impl Catalog {
-    /// The tables that lie together with one, itself included; the one that the others are derived from comes first.
+    /// Returns the tables that are co-located with `table`, including itself. The root, from which the others are
+    /// derived, comes first.
     pub fn co_located(&self, table: RelationId) -> Vec<RelationId> {
         let mut root = table;
         while let Some(Fragmentation::Derived { parent, .. }) = self.tables.get(&root).map(|t| &t.fragmentation) {
@@ -23,10 +27,12 @@ impl Catalog {
         group
     }
 
-    /// The table and position of a fragment, declared or not. A table that is in one piece can be named itself.
+    /// Looks up a declared or implicit fragment by name and returns its table and position. A table with a single
+    /// fragment can be given by its own name.
     ///
     /// # Errors
-    /// `UndefinedTable`; `InvalidParameterValue` for a name that fragments of several tables have.
+    /// `UndefinedTable` if there is no such fragment. `InvalidParameterValue` if several tables have a fragment with
+    /// this name.
     pub fn fragment_named(&self, table: Option<&str>, fragment: &str) -> Result<(&Arc<Table>, usize)> {
         if table.is_none()
             && let Some(found) = self.fragment(fragment)
@@ -42,17 +48,17 @@ impl Catalog {
                 ErrorKind::InvalidParameterValue,
                 format!("tables \"{}\" and \"{}\" both have a fragment \"{fragment}\"", one.name, other.name),
             )
-            .hint("Name the table as well: FRAGMENT f OF t.")),
+            .hint("Specify the table with FRAGMENT f OF t.")),
             (None, _) => match self.tables.values().find(|t| within(t) && t.name == fragment && t.fragments.len() == 1)
             {
                 Some(whole) => Ok((whole, 0)),
                 None => Err(Error::new(ErrorKind::UndefinedTable, format!("fragment \"{fragment}\" does not exist"))
-                    .hint("SELECT table_name, name FROM atoll.fragments lists them.")),
+                    .hint("Use SELECT table_name, name FROM atoll.fragments to list the fragments.")),
             },
         }
     }
 
-    /// Changes the corresponding fragments of all tables that lie together.
+    /// Applies `change` to the fragment at position `at` in every table that is co-located with `table`.
     pub(super) fn change_together(
         &mut self,
         table: RelationId,
@@ -79,24 +85,27 @@ impl Catalog {
             (None, _) => {
                 return Err(Error::new(
                     ErrorKind::InvalidParameterValue,
-                    format!("fragment \"{fragment}\" has {} copies: say which one moves", moved.replicas.len()),
+                    format!(
+                        "source site must be specified because fragment \"{fragment}\" has {} replicas",
+                        moved.replicas.len()
+                    ),
                 )
-                .hint("MOVE FRAGMENT f FROM site TO site."));
+                .hint("Use MOVE FRAGMENT f FROM site TO site."));
             }
         };
-        // A copy that was set aside moves as well: the new one is built from those that serve.
+        // A stale replica can be moved too, because the new replica is backfilled from the serving ones.
         if !moved.replicas.contains(&source) && !moved.behind.contains_key(&source) {
             return Err(state(format!(
-                "fragment \"{fragment}\" has no serving copy at site \"{}\"",
+                "fragment \"{fragment}\" has no serving replica on site \"{}\"",
                 self.name_of(source)
             )));
         }
         if moved.copies().any(|site| site == target) {
-            return Err(state(format!("fragment \"{fragment}\" has a copy at site \"{to}\" already")));
+            return Err(state(format!("fragment \"{fragment}\" already has a replica on site \"{to}\"")));
         }
         if !moved.joining.is_empty() || moved.behind.keys().any(|site| *site != source) {
-            return Err(state(format!("a copy of fragment \"{fragment}\" is being built, or set aside"))
-                .hint("SELECT * FROM atoll.moves shows it; wait for it, or CANCEL MOVE."));
+            return Err(state(format!("a replica of fragment \"{fragment}\" is being backfilled or is stale"))
+                .hint("Check its progress in atoll.moves and wait for it to finish, or use CANCEL MOVE."));
         }
         let building = Building { replaces: Some(source), stale: false, since: self.next_version() };
         self.change_together(id, at, |fragment| {
@@ -143,7 +152,7 @@ impl Catalog {
                 mark_stale(fragment, site, since);
             }
         }
-        let nothing = || state(format!("no copy at site \"{}\" can be set aside", self.name_of(site)));
+        let nothing = || state(format!("no replica on site \"{}\" can be marked stale", self.name_of(site)));
         if changed { Ok(()) } else { Err(nothing()) }
     }
 
@@ -161,7 +170,7 @@ impl Catalog {
                 }
             }
         }
-        let nothing = || state(format!("no copy at site \"{}\" is set aside", self.name_of(site)));
+        let nothing = || state(format!("no replica on site \"{}\" is marked stale", self.name_of(site)));
         if changed { Ok(()) } else { Err(nothing()) }
     }
 
@@ -169,10 +178,12 @@ impl Catalog {
         if let Fragmentation::Derived { parent, .. } = &table.fragmentation {
             let parent = self.tables.get(parent).map_or("", |t| t.name.as_str());
             return Err(Error::unsupported(format!(
-                "on_replica_down of table \"{}\", whose copies lie with those of \"{parent}\", is not supported",
+                "setting on_replica_down on table \"{}\" is not supported because it is co-located with \"{parent}\"",
                 table.name
             ))
-            .hint(format!("ALTER TABLE {parent} SET (on_replica_down = …) is for all tables of the group.")));
+            .hint(format!(
+                "Use ALTER TABLE {parent} SET (on_replica_down = …), which applies to all co-located tables."
+            )));
         }
         for id in self.co_located(table.id) {
             if let Some(table) = self.tables.get_mut(&id) {
@@ -182,29 +193,31 @@ impl Catalog {
         Ok(())
     }
 
-    /// Refuses changes of definitions that copies which have missed some rows could not follow.
+    /// Rejects changes to the definition of a table that has stale replicas, or an adopted fragment that is being
+    /// moved.
     pub(super) fn check_copies_complete(&self, before: &Catalog) -> Result<()> {
         for (id, table) in &self.tables {
             let Some(old) = before.tables.get(id).filter(|old| !Arc::ptr_eq(old, table)) else { continue };
             let emptied = |f: &Fragment| !f.adopted.is_empty() && !f.joining.is_empty();
             if old.fragments.iter().any(Fragment::has_stale_copies) && !old.same_but_for_copies(table) {
-                return Err(state(format!("a copy of table \"{}\" is not up to date", table.name))
-                    .hint("Its definition can be changed when all copies serve again: see atoll.moves."));
+                return Err(state(format!("a replica of table \"{}\" is not up to date", table.name))
+                    .hint("Retry when all replicas are serving again. Their progress is shown in atoll.moves."));
             }
             if table.fragments.iter().any(emptied) && !old.same_but_for_copies(table) {
                 return Err(state(format!("a fragment of table \"{}\" is being moved", table.name))
-                    .hint("Wait for the move, or CANCEL MOVE."));
+                    .hint("Wait for the move to finish, or use CANCEL MOVE."));
             }
         }
         Ok(())
     }
 
-    /// The version that the command which is being applied gives.
+    /// Returns the version that the catalog will have after the current command.
     pub(super) fn next_version(&self) -> CatalogVersion {
         CatalogVersion(self.version.0 + 1)
     }
 
-    /// Whether [`CatalogCommand::SetBehind`](crate::CatalogCommand::SetBehind) would set a copy at a site aside, which may come back or is `lost`.
+    /// Returns true if [`CatalogCommand::SetBehind`](crate::CatalogCommand::SetBehind) would mark a replica on `site`
+    /// stale. `lost` means that the site will not come back.
     pub fn can_set_behind(&self, site: SiteId, lost: bool) -> bool {
         self.tables.values().any(|t| t.fragments.iter().any(|f| may_go(t, f, site, lost)))
     }
@@ -214,7 +227,7 @@ impl Catalog {
     }
 }
 
-/// Whether a fragment can do without its copy at a site: for a while, or for good if that is `lost`.
+/// Returns true if the fragment can do without its replica on `site`, either temporarily or, if `lost`, permanently.
 fn may_go(table: &Table, fragment: &Fragment, site: SiteId, lost: bool) -> bool {
     let spare = (lost || table.on_replica_down == OnReplicaDown::CatchUp) && fragment.replicas.len() > 1;
     fragment.joining.contains_key(&site) || (spare && fragment.replicas.contains(&site))
@@ -227,10 +240,10 @@ pub(super) fn mark_stale(fragment: &mut Fragment, site: SiteId, since: CatalogVe
     fragment.behind.insert(site, Building { replaces, stale: true, since });
 }
 
-/// A copy that is being built serves from now on.
+/// Promotes the joining replica on `site` to a serving replica and removes the replica that it replaces, if any.
 pub(super) fn promote(fragment: &mut Fragment, site: SiteId) -> Result<()> {
     let Some(copy) = fragment.joining.remove(&site) else {
-        return Err(state(format!("no copy of fragment \"{}\" is being built there", fragment.name)));
+        return Err(state(format!("no replica of fragment \"{}\" is being backfilled on that site", fragment.name)));
     };
     let Some(source) = copy.replaces else {
         fragment.replicas.push(site);
@@ -239,7 +252,7 @@ pub(super) fn promote(fragment: &mut Fragment, site: SiteId) -> Result<()> {
     fragment.adopted.remove(&source);
     match fragment.replicas.iter().position(|s| *s == source) {
         Some(at) => fragment.replicas[at] = site,
-        // It was set aside meanwhile.
+        // The source replica was marked stale during the move.
         None => {
             fragment.behind.remove(&source);
             fragment.joining.remove(&source);

@@ -71,7 +71,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds a column at the end, with the sequence that it owns.
+    /// Appends a column to the table and creates its identity sequence, if it has one.
     pub(super) fn add_column(&mut self, table: &mut Table, new: &NewColumn) -> Result<()> {
         names::check(&new.name)?;
         if new.name == ROW_ID_COLUMN {
@@ -82,7 +82,7 @@ impl Catalog {
         if !is_of(&new.ty, &new.missing) {
             return Err(Error::new(
                 ErrorKind::DatatypeMismatch,
-                format!("column \"{}\" is of type {} but its default is not", new.name, new.ty),
+                format!("column \"{}\" is of type {} but its default value is of a different type", new.name, new.ty),
             ));
         }
         let id = ColumnId(table.next_column);
@@ -120,7 +120,7 @@ impl Catalog {
         new.merge.map_or(Ok(()), |merge| leaderless::merge_column(table, id, merge))
     }
 
-    /// The primary key, or the hidden column in its place.
+    /// Adds the primary key, or a hidden row ID column if the table declares none.
     fn add_key(&mut self, table: &mut Table, new: &NewTable) -> Result<()> {
         let Some((name, columns)) = &new.primary_key else {
             let id = ColumnId(table.next_column);
@@ -139,7 +139,7 @@ impl Catalog {
             return Ok(());
         };
         if columns.is_empty() {
-            return Err(Error::new(ErrorKind::Syntax, "a primary key needs a column"));
+            return Err(Error::new(ErrorKind::Syntax, "a primary key must have at least one column"));
         }
         table.key = table.bind(columns, no_key_column)?;
         for id in &table.key {
@@ -157,7 +157,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Registers an index's name, which is free over all relations.
+    /// Registers the name of an index, which must not be used by any other relation.
     fn name_index(&mut self, table: &Table, name: &str) -> Result<()> {
         names::check(name)?;
         self.check_free(name)?;
@@ -177,7 +177,7 @@ impl Catalog {
     pub(super) fn add_index(&mut self, table: &mut Table, new: &NewIndex) -> Result<()> {
         limits::check("indexes on a table", table.indexes.len(), limits::INDEXES)?;
         if new.columns.is_empty() {
-            return Err(Error::new(ErrorKind::Syntax, "an index needs a column"));
+            return Err(Error::new(ErrorKind::Syntax, "an index must have at least one column"));
         }
         let columns = table.bind(&new.columns, |name| {
             if new.constraint {
@@ -232,7 +232,7 @@ fn no_key_column(name: &str) -> Error {
     Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in key does not exist"))
 }
 
-/// Refuses types that a stored column cannot have.
+/// Checks that a table column can have type `ty`.
 fn check_type(column: &str, ty: &SqlType) -> Result<()> {
     match ty {
         SqlType::Numeric(Some((precision, scale))) => {
@@ -263,7 +263,7 @@ fn check_type(column: &str, ty: &SqlType) -> Result<()> {
     }
 }
 
-/// Refuses types without an order in keys, indexes and fragmentation.
+/// Checks that a column's type has a sort order, which keys, indexes and fragmentation require.
 pub(super) fn check_indexable(table: &Table, id: ColumnId) -> Result<()> {
     let Some(column) = table.columns.iter().find(|c| c.id == id) else { return Ok(()) };
     let mut ty = &column.ty;
@@ -279,7 +279,7 @@ pub(super) fn check_indexable(table: &Table, id: ColumnId) -> Result<()> {
     Ok(())
 }
 
-/// Whether a value is NULL or of a type.
+/// Returns true if `value` is NULL or has type `ty`.
 pub(super) fn is_of(ty: &SqlType, value: &Value) -> bool {
     match (ty, value) {
         (_, Value::Null) => true,

@@ -1,4 +1,4 @@
-//! Chooses the sites of a table that names none.
+//! Chooses default sites for a table that does not specify any.
 //!
 //! Invariant: the replicas of a fragment are on different nodes whenever there are enough nodes, because the sites of
 //! one node share a disk and fail together.
@@ -19,16 +19,16 @@ impl Catalog {
         self.sites.values().filter(|site| site.engine == SiteEngine::Embedded).map(|site| site.id).collect()
     }
 
-    /// The sites for fragments that have `replicas` replicas each.
+    /// Returns the default sites for fragments that have `replicas` replicas each.
     pub(super) fn default_sites(&self, replicas: u32) -> Vec<SiteId> {
         let per_node = self.one_site_per_node(self.embedded_sites());
         if replicas > 1 && per_node.len() >= replicas as usize { per_node } else { self.embedded_sites() }
     }
 
-    /// The sites of a table that has one fragment and no given number of replicas.
+    /// Returns the default sites for a table that has one fragment and no explicit replica count.
     pub(super) fn default_sites_of_whole_table(&self, table: &Table) -> Vec<SiteId> {
         match table.leaderless() {
-            // The edges may lead through any site.
+            // An explicit topology may route through any site.
             Some(Leaderless { topology: Topology::Edges(_), .. }) => self.embedded_sites(),
             Some(options) => self.default_sites(options.write_quorum.max(options.read_quorum).max(2)),
             None => self.default_sites(2),

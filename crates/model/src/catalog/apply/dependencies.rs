@@ -1,14 +1,14 @@
-//! What depends on what, and how it is told.
+//! Finds, drops and reports the objects that depend on a relation.
 
 use crate::catalog::{Catalog, Consumer, Endpoint, NamedObject, View};
 use crate::{Error, ErrorKind, RelationId, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Lines of a DETAIL before the rest is only counted.
+/// The maximum number of dependent objects listed in a DETAIL. The rest are only counted.
 const MAX_LISTED: usize = 20;
 
-/// The dependents, one a line.
+/// Formats the dependent objects, one per line.
 pub(super) fn listed(dependents: &[String]) -> String {
     let mut lines: Vec<String> = dependents.iter().take(MAX_LISTED).cloned().collect();
     if dependents.len() > MAX_LISTED {
@@ -17,18 +17,18 @@ pub(super) fn listed(dependents: &[String]) -> String {
     lines.join("\n")
 }
 
-/// 2BP01, in PostgreSQL's words.
+/// Builds PostgreSQL's error for an object that still has dependents (SQLSTATE 2BP01).
 pub(super) fn needed(object: &str, dependents: &[String]) -> Error {
     Error::new(ErrorKind::DependentObjects, format!("cannot drop {object} because other objects depend on it"))
         .detail(listed(dependents))
         .hint("Use DROP ... CASCADE to drop the dependent objects too.")
 }
 
-/// Statements that are kept, and need the relations that they name.
+/// A statement that is stored in the catalog and depends on the relations that it references.
 pub(super) enum Stored {
     Endpoint(Arc<Endpoint>),
     Consumer(Arc<Consumer>),
-    /// Its name and its query.
+    /// The name and query of a materialized view.
     Materialized(String, String),
 }
 
@@ -51,7 +51,8 @@ impl Stored {
 }
 
 impl Catalog {
-    /// The endpoints, consumers and materialized views that need one of some relations.
+    /// Returns the endpoints, consumers and materialized views that depend on a relation for which `is_target` returns
+    /// true.
     pub(super) fn stored_on(&self, is_one: impl Fn(&RelationId) -> bool) -> Vec<Stored> {
         let endpoints = self.endpoints.values().filter(|e| e.depends_on.iter().any(&is_one));
         let consumers = self.consumers.values().filter(|c| c.depends_on.iter().any(&is_one));
@@ -66,14 +67,14 @@ impl Catalog {
         match stored {
             Stored::Endpoint(endpoint) => self.remove_endpoint(endpoint),
             Stored::Consumer(consumer) => self.remove_consumer(consumer, true)?,
-            // Another of them may have taken it along.
+            // An earlier cascading drop may already have removed this materialized view.
             Stored::Materialized(name, _) if self.table(name).is_some() => self.drop_table(name, true)?,
             Stored::Materialized(..) => {}
         }
         Ok(())
     }
 
-    /// Views that read a relation, directly or through other views.
+    /// Returns the views that read a relation, directly or through other views.
     pub(super) fn views_on(&self, relation: RelationId) -> Vec<Arc<View>> {
         let mut found = vec![];
         let mut seen = BTreeSet::from([relation]);
@@ -89,7 +90,7 @@ impl Catalog {
         found
     }
 
-    /// Drops whatever is stored and needs a relation, or refuses because of them.
+    /// Drops the views and stored statements that depend on a relation. Without `cascade`, fails if there are any.
     pub(super) fn release_dependents(&mut self, object: &str, relation: RelationId, cascade: bool) -> Result<()> {
         let views = self.views_on(relation);
         let gone = |id: &RelationId| *id == relation || views.iter().any(|view| view.id == *id);

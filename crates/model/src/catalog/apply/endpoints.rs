@@ -21,7 +21,7 @@ impl Catalog {
             let other = other.definition.name();
             return Err(Error::new(
                 ErrorKind::DuplicateObject,
-                format!("endpoint {other} answers the same requests as {name}"),
+                format!("endpoint {other} matches the same requests as {name}"),
             ));
         }
         let id = match self.names.get(&name) {

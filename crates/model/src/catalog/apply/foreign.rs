@@ -1,7 +1,7 @@
-//! Foreign keys: what they may refer to, and whether the rows that they connect lie together.
+//! Validates foreign keys and determines whether the rows that they connect are co-located.
 //!
-//! Invariant: what is said to lie together does so whatever is written, and for as long as the tables' fragmentation is what it is. Other foreign
-//! keys hold as well; they are only looked up in more places.
+//! Invariant: rows that are reported as co-located stay co-located under any write, as long as the tables'
+//! fragmentation is unchanged. Other foreign keys are enforced too, but checking them may involve more fragments.
 
 use super::create::exists_constraint;
 use super::{limits, names};
@@ -10,19 +10,19 @@ use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What decides where a row lies, as a function of some of its columns. Rows for which it is equal lie together.
+/// The function of a row's columns that determines its fragment. Rows with equal locations are co-located.
 #[derive(PartialEq)]
 enum Location {
-    /// In the only fragment.
+    /// The table's only fragment.
     Only(RelationId),
-    /// Where this relation's rule puts the values of these columns.
+    /// The fragment to which this relation's fragmentation maps the values of these columns.
     Rule(RelationId, Vec<ColumnId>),
-    /// Where this relation's row with that column equal to the value of this column (of the table asked about) lies.
+    /// The fragment of the `parent` row whose `parent_column` equals this row's `column`.
     Row { parent: RelationId, parent_column: ColumnId, column: ColumnId },
 }
 
 impl Catalog {
-    /// Checks a foreign key of `child` (which need not be in the catalog yet).
+    /// Validates a foreign key of `child` and resolves its names. `child` need not be in the catalog yet.
     pub(super) fn bind_foreign_key(&self, child: &Table, new: &NewForeignKey) -> Result<ForeignKey> {
         limits::check("constraints on a table", child.checks.len() + child.foreign_keys.len(), limits::CONSTRAINTS)?;
         let no_column = |name: &str| {
@@ -96,7 +96,7 @@ impl Catalog {
         if set_null && let Some(c) = child.columns.iter().find(|c| c.not_null && columns.contains(&c.id)) {
             return Err(Error::new(
                 ErrorKind::InvalidForeignKey,
-                format!("ON DELETE or ON UPDATE SET NULL, but column \"{}\" is NOT NULL", c.name),
+                format!("cannot use ON DELETE or ON UPDATE SET NULL because column \"{}\" is NOT NULL", c.name),
             ));
         }
         Ok(ForeignKey {
@@ -110,8 +110,8 @@ impl Catalog {
         })
     }
 
-    /// Whether a row of the child and the row of the parent that it refers to are always in corresponding fragments: at the same position of their
-    /// tables' fragments, and so at the same sites.
+    /// Returns true if a child row and the parent row that it references are always in corresponding fragments. Such
+    /// fragments have the same position in their tables and are on the same sites.
     pub fn lie_together(&self, child: &Table, parent: &Table, key: &ForeignKey) -> bool {
         let paired =
             |c: ColumnId, p: ColumnId| key.columns.iter().zip(&key.parent_columns).any(|(a, b)| (*a, *b) == (c, p));
@@ -130,7 +130,7 @@ impl Catalog {
         }
         match (here, there) {
             (Location::Rule(a, cs), Location::Rule(b, ps)) => {
-                // Each table spreads the rows of a salted key by its own primary key.
+                // Each table distributes the rows of a salted key by its own primary key.
                 a == b
                     && !child.fragments.are_salted()
                     && cs.len() == ps.len()
@@ -145,7 +145,7 @@ impl Catalog {
         }
     }
 
-    /// What decides where a table's rows lie.
+    /// Returns the rule that determines which fragment stores a row of `table`.
     fn location(&self, table: &Table) -> Location {
         match &table.fragmentation {
             Fragmentation::None => Location::Only(table.id),
@@ -154,7 +154,8 @@ impl Catalog {
             Fragmentation::Derived { parent, column, parent_column, direct: false } => {
                 Location::Row { parent: *parent, parent_column: *parent_column, column: *column }
             }
-            // The parent's own rule, applied to this column: follow it up to the table that has it.
+            // The parent's rule applies directly to this column. Follow the chain up to the table that defines the
+            // rule.
             Fragmentation::Derived { parent, column, .. } => match self.tables.get(parent).map(|p| self.location(p)) {
                 Some(Location::Rule(root, _)) => Location::Rule(root, vec![*column]),
                 _ => Location::Only(*parent),
@@ -162,14 +163,15 @@ impl Catalog {
         }
     }
 
-    /// Foreign keys of which a table is the parent, with their children.
+    /// Returns the foreign keys that reference `parent`, each with its referencing table.
     pub(super) fn references_to(&self, parent: RelationId) -> impl Iterator<Item = (&Arc<Table>, &ForeignKey)> {
         self.tables
             .values()
             .flat_map(move |t| t.foreign_keys.iter().filter(move |k| k.parent == parent).map(move |k| (t, k)))
     }
 
-    /// What a table whose rows lie with their parents needs: the parents must stay while it has rows, and be told quickly from it.
+    /// Adds the index and foreign key that an indirectly derived table needs, unless they are already declared. The
+    /// foreign key prevents the deletion of referenced parent rows, and the index makes that check fast.
     pub(super) fn complete_derived(&mut self, table: &mut Table) -> Result<()> {
         let Fragmentation::Derived { parent, column, parent_column, direct: false } = table.fragmentation else {
             return Ok(());
@@ -200,7 +202,7 @@ impl Catalog {
     }
 }
 
-/// Whether a foreign key is what keeps a derived table's rows with their parents.
+/// Returns true if `key` is the foreign key on which the table's derived fragmentation depends.
 pub(super) fn carries_derivation(table: &Table, key: &ForeignKey) -> bool {
     matches!(
         table.fragmentation,

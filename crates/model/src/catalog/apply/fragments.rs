@@ -1,8 +1,11 @@
-//! Fragmentation and allocation: which fragments a table gets, and where their copies go.
+//! Fragmentation and allocation: creates a table's fragments and assigns their replicas to sites.
 //!
-//! Invariants: bounds never overlap; position `i` of a derived table is the fragment of its parent's position `i`, with copies at the
-//! same sites (derived horizontal fragmentation, Özsu & Valduriez section 2.1.1.2). A derived table whose fragment follows from the
-//! value alone (`direct`) repeats its parent's bounds, so its rows are placed without looking at the parent.
+//! Invariants:
+//! - Fragment bounds never overlap.
+//! - Fragment `i` of a derived table corresponds to fragment `i` of its parent and has replicas on the same sites
+//!   (derived horizontal fragmentation, Özsu & Valduriez section 2.1.1.2).
+//! - If the column value alone determines the fragment (`direct`), a derived table has the same bounds as its parent,
+//!   so its rows can be placed without reading the parent.
 
 use super::create::{check_indexable, is_of};
 use super::{limits, names};
@@ -16,7 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Catalog {
-    /// Sets a new table's fragmentation, and makes the fragments that are not declared later.
+    /// Sets the fragmentation of a new table and creates its implicit fragments. Declared fragments are added later.
     pub(super) fn fragment_table(&mut self, table: &mut Table, new: &NewTable, allocation: &Allocation) -> Result<()> {
         let sites = self.sites_of(allocation)?;
         let partition_column = |name: &str| {
@@ -27,12 +30,12 @@ impl Catalog {
         {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
-                "\"fragments\" is for tables that are fragmented by hash",
+                "option \"fragments\" is only valid for hash-fragmented tables",
             ));
         }
         if new.adopted.is_some() && new.fragmentation != NewFragmentation::Copies {
-            return Err(definition("only a table in one piece is adopted as a whole")
-                .hint("Adopt its fragments: CREATE TABLE … PARTITION OF … OPTIONS (table '…')."));
+            return Err(definition("only an unfragmented table can be adopted as a whole")
+                .hint("Adopt each fragment with CREATE TABLE … PARTITION OF … OPTIONS (table '…')."));
         }
         match &new.fragmentation {
             NewFragmentation::Default => {
@@ -77,7 +80,7 @@ impl Catalog {
         }
     }
 
-    /// The sites of an allocation; the default ones when it names none.
+    /// Validates an allocation and returns its sites, or the default sites if it specifies none.
     pub(super) fn sites_of(&self, allocation: &Allocation) -> Result<Vec<SiteId>> {
         let sites: Vec<SiteId> = if allocation.sites.is_empty() {
             self.default_sites(allocation.replicas)
@@ -85,16 +88,16 @@ impl Catalog {
             allocation.sites.clone()
         };
         if sites.iter().collect::<BTreeSet<_>>().len() < sites.len() {
-            return Err(Error::new(ErrorKind::InvalidParameterValue, "a site is named twice"));
+            return Err(Error::new(ErrorKind::InvalidParameterValue, "a site is specified more than once"));
         }
         if sites.is_empty() {
             return Err(Error::new(ErrorKind::UndefinedObject, "there is no embedded site")
-                .hint("Make one with CREATE SITE, or name sites with WITH (sites = '…')."));
+                .hint("Create one with CREATE SITE, or specify sites using WITH (sites = '…')."));
         }
         if allocation.replicas == 0 || allocation.replicas as usize > sites.len() {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
-                format!("{} replicas need as many sites, there are {}", allocation.replicas, sites.len()),
+                format!("cannot place {} replicas on {} sites", allocation.replicas, sites.len()),
             )
             .hint("\"replicas\" must be at least 1, and at most the number of sites."));
         }
@@ -130,8 +133,11 @@ impl Catalog {
             return Err(Error::new(ErrorKind::InvalidTableDefinition, "a table cannot be derived from itself"));
         }
         if !new.sites.is_empty() || new.replicas != 1 {
-            return Err(Error::new(ErrorKind::InvalidParameterValue, "a derived table lies where its parent does")
-                .hint("Leave out \"sites\" and \"replicas\"."));
+            return Err(Error::new(
+                ErrorKind::InvalidParameterValue,
+                "cannot specify the placement of a derived table",
+            )
+            .hint("A derived table uses its parent's sites. Omit \"sites\" and \"replicas\"."));
         }
         let parent = self.table_named(parent)?;
         let id = table.bind(&[column.to_string()], |name| {
@@ -146,34 +152,31 @@ impl Catalog {
                     parent.name
                 ),
             )
-            .hint("colocate_on refers to the column that the parent is fragmented by, or to its primary key.")
+            .hint("colocate_on must refer to the parent's fragmentation column or primary key.")
         })?;
         let ty = |t: &Table, c: ColumnId| t.columns.iter().find(|x| x.id == c).map(|x| x.ty.clone());
         let (child_type, parent_type) = (ty(table, id), ty(&parent, parent_column));
         if child_type.as_ref().zip(parent_type.as_ref()).is_none_or(|(a, b)| a.arrow() != b.arrow()) {
             return Err(Error::new(
                 ErrorKind::DatatypeMismatch,
-                format!(
-                    "column \"{column}\" is of another type than the column of \"{}\" that it refers to",
-                    parent.name
-                ),
+                format!("type of column \"{column}\" does not match the referenced column of \"{}\"", parent.name),
             ));
         }
         if new.on_replica_down != Default::default() && new.on_replica_down != parent.on_replica_down {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
-                "a derived table's copies are kept as its parent's are",
+                "on_replica_down of a derived table must match that of its parent",
             )
-            .hint("Leave out \"on_replica_down\"."));
+            .hint("Omit \"on_replica_down\"."));
         }
         table.on_replica_down = parent.on_replica_down;
         table.fragmentation = Fragmentation::Derived { parent: parent.id, column: id, parent_column, direct };
         if parent.fragments.iter().any(|f| !f.joining.is_empty() || !f.behind.is_empty()) {
             return Err(Error::new(
                 ErrorKind::NotInPrerequisiteState,
-                format!("copies of table \"{}\" are being built, or set aside", parent.name),
+                format!("table \"{}\" has replicas that are being backfilled or are stale", parent.name),
             )
-            .hint("Tables can be derived from it when all its copies serve: see atoll.moves."));
+            .hint("Retry when all of its replicas are serving. Their progress is shown in atoll.moves."));
         }
         for fragment in &parent.fragments {
             let id = FragmentId(self.fresh_id()?);
@@ -191,13 +194,13 @@ impl Catalog {
             let error = Error::new(ErrorKind::WrongObjectType, format!("\"{}\" is not partitioned", table.name));
             return Err(match table.fragmentation {
                 Fragmentation::Derived { .. } => {
-                    error.hint("It is fragmented as its parent is: add the fragment there.")
+                    error.hint("A derived table follows its parent's fragmentation. Add the fragment to the parent.")
                 }
                 _ => error,
             });
         }
         self.check_free(&new.name)?;
-        limits::check("fragments of a table", table.fragments.len(), limits::FRAGMENTS)?;
+        limits::check("fragments in a table", table.fragments.len(), limits::FRAGMENTS)?;
         check_bounds(&table, &new.name, &new.bounds)?;
         let replicas = if new.sites.is_empty() {
             let allocation =
@@ -225,7 +228,7 @@ impl Catalog {
         self.mirror(id, &fragment)
     }
 
-    /// Gives the tables derived from one the fragment that corresponds to its newest.
+    /// Adds a fragment that corresponds to the new `fragment` to each table derived from `parent`, recursively.
     fn mirror(&mut self, parent: RelationId, fragment: &Fragment) -> Result<()> {
         let parent_name = self.tables.get(&parent).map(|t| t.name.clone()).unwrap_or_default();
         for child in self.derived_from(parent) {
@@ -241,14 +244,14 @@ impl Catalog {
         Ok(())
     }
 
-    /// The tables derived from one.
+    /// Returns the tables that are directly derived from `parent`.
     pub(super) fn derived_from(&self, parent: RelationId) -> Vec<Arc<Table>> {
         let derived =
             |t: &&Arc<Table>| matches!(t.fragmentation, Fragmentation::Derived { parent: p, .. } if p == parent);
         self.tables.values().filter(derived).cloned().collect()
     }
 
-    /// DROP TABLE of a fragment
+    /// Drops a declared fragment (`DROP TABLE` on a partition).
     pub(super) fn drop_fragment(&mut self, name: &str) -> Result<()> {
         let Some((table, at)) = self.fragment(name) else {
             return Err(Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")));
@@ -258,7 +261,7 @@ impl Catalog {
                 ErrorKind::DependentObjects,
                 format!("cannot drop table {name} because a key within its bounds is salted"),
             )
-            .hint("ALTER TABLE … UNSALT KEY brings its rows back first."));
+            .hint("Use ALTER TABLE … UNSALT KEY first."));
         }
         let mut table = (**table).clone();
         let mut users: Vec<String> = self
@@ -266,7 +269,7 @@ impl Catalog {
             .iter()
             .map(|t| format!("table {} is derived from table {}", t.name, table.name))
             .collect();
-        // Its own rows in other fragments may refer to these as well.
+        // Self-references count too, because rows in other fragments may reference rows in this one.
         users.extend(self.references_to(table.id).map(|(child, key)| {
             format!("constraint {} on table {} depends on table {}", key.name, child.name, table.name)
         }));
@@ -285,7 +288,7 @@ impl Catalog {
     }
 }
 
-/// The parent's column that a child's column stands for, and whether the fragment follows from the value alone.
+/// Returns the parent column that the child's `column` refers to, and whether the value alone determines the fragment.
 fn meant_column(parent: &Table, column: &str) -> Option<(ColumnId, bool)> {
     let single = match &parent.fragmentation {
         Fragmentation::List(c) | Fragmentation::Derived { column: c, direct: true, .. } => Some(*c),
@@ -299,7 +302,7 @@ fn meant_column(parent: &Table, column: &str) -> Option<(ColumnId, bool)> {
     let named = |c: ColumnId| parent.columns.iter().any(|x| x.id == c && !x.hidden && x.name == column);
     let whole = matches!(parent.fragmentation, Fragmentation::None);
     match (single, key) {
-        // One fragment: every value leads there.
+        // With a single fragment, every value maps to that fragment.
         (_, Some(key)) if whole => Some((key, true)),
         (Some(single), Some(key)) if single == key => Some((single, true)),
         (Some(single), _) if named(single) => Some((single, true)),
@@ -326,7 +329,8 @@ fn derived_fragment(child: &str, parent: &str, id: FragmentId, of: &Fragment, di
     }
 }
 
-/// The sites of the copies of fragment `at`: round robin, copies at neighbours.
+/// Returns the replica sites of fragment `at`. Fragments are assigned round-robin, and further replicas go to the
+/// following sites.
 pub(super) fn in_turn(sites: &[SiteId], at: usize, replicas: u32) -> Vec<SiteId> {
     sites.iter().cycle().skip(at % sites.len()).take(replicas as usize).copied().collect()
 }
@@ -346,7 +350,7 @@ fn definition(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InvalidTableDefinition, message.into())
 }
 
-/// Checks a new fragment's bounds in themselves and against those that are there.
+/// Checks that a new fragment's bounds are valid and do not overlap those of existing fragments.
 fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()> {
     let columns: Vec<_> = table.fragmentation_positions().into_iter().map(|p| &table.columns[p]).collect();
     let kind = match &table.fragmentation {
@@ -376,7 +380,7 @@ fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()
         }
         ("list", FragmentBounds::List(values)) => {
             if values.is_empty() {
-                return Err(Error::new(ErrorKind::Syntax, "a list partition needs a value"));
+                return Err(Error::new(ErrorKind::Syntax, "a list partition must have at least one value"));
             }
             limits::check("values in a list partition", values.len() - 1, limits::LIST_VALUES)?;
             if values.iter().any(|v| !columns.first().is_some_and(|c| is_of(&c.ty, v))) {
@@ -442,7 +446,8 @@ pub(super) fn check_hash(table: &Table, name: &str, modulus: u32, remainder: u32
                 "every hash partition modulus must be a factor of the next larger modulus",
             )
             .detail(format!(
-                "The modulus {modulus} does not fit the modulus {m} of existing partition \"{}\".",
+                "The new modulus {modulus} is neither a factor nor a multiple of {m}, the modulus of existing \
+partition \"{}\".",
                 other.name
             )));
         }
@@ -453,7 +458,7 @@ pub(super) fn check_hash(table: &Table, name: &str, modulus: u32, remainder: u32
     Ok(())
 }
 
-/// NULL bounds nothing, and after MINVALUE or MAXVALUE only the same can follow.
+/// Checks that a range bound contains no NULL, and that MINVALUE or MAXVALUE is followed only by the same keyword.
 fn check_range_bound(bound: &[RangeBound]) -> Result<()> {
     if bound.contains(&RangeBound::Value(Value::Null)) {
         return Err(definition("cannot specify NULL in range bound"));

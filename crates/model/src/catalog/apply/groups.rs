@@ -1,7 +1,9 @@
-//! The rules of replica groups, and the groups that `replication = 'quorum'` stands for.
+//! Validates replica groups and creates the groups that `replication = 'quorum'` implies.
 //!
-//! Invariants: the members of a group are sites of one engine, none of them a group; no site stores a fragment twice; a table that was declared with
-//! `replication = 'quorum'` has its copies at groups alone.
+//! Invariants:
+//! - The members of a group use the same engine, and none of them is a group.
+//! - No site stores a fragment twice.
+//! - A table declared with `replication = 'quorum'` has replicas only on groups.
 
 use super::fragments::in_turn;
 use super::names;
@@ -11,14 +13,16 @@ use crate::catalog::{
 use crate::{Error, ErrorKind, Result, SiteEngine, SiteId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Copies of a quorum table that does not say how many.
+/// The default number of replicas of a quorum table.
 const REPLICAS: u32 = 3;
 
 impl Catalog {
-    /// Puts replica groups in the place of the sites that a command names for a quorum table. The answer makes those of them that are not there.
+    /// Replaces the sites that `command` specifies for a quorum table with replica groups. Returns the commands that
+    /// create the groups that do not exist yet.
     ///
     /// # Errors
-    /// `InvalidParameterValue`: there are too few sites, or options contradict each other; `UndefinedObject`.
+    /// `InvalidParameterValue` if there are too few sites or the options conflict. `UndefinedObject` if a site does not
+    /// exist.
     pub fn allocate_to_groups(&self, command: &mut CatalogCommand) -> Result<Vec<CatalogCommand>> {
         let mut made = Groups { catalog: self.clone(), commands: vec![] };
         match command {
@@ -41,9 +45,10 @@ impl Catalog {
         names.iter().map(|name| self.site_named(name)).collect()
     }
 
-    /// Refuses a catalog that breaks an invariant of this file.
+    /// Checks the invariants of this module.
     pub(super) fn check_groups(&self, before: &Catalog) -> Result<()> {
-        // Not the others: the embedded members of a process are at one node when that becomes a cluster.
+        // Check only new or altered groups. When a standalone server becomes a cluster, the embedded members of its
+        // existing groups are all on one node.
         let is_changed = |group: &&Site| before.sites.get(&group.id).is_none_or(|old| old.options != group.options);
         self.groups().filter(is_changed).try_for_each(|group| self.check_members(group))?;
         let stored_at: BTreeMap<SiteId, Vec<SiteId>> = self.groups().map(|g| (g.id, self.stored_at(g.id))).collect();
@@ -52,11 +57,11 @@ impl Catalog {
                 let plain = fragment.copies().find(|site| !stored_at.contains_key(site));
                 if let (Replication::Quorum, Some(site)) = (&table.replication, plain) {
                     return Err(invalid(format!(
-                        "table \"{}\" has replication = 'quorum', and site \"{}\" is no replica group",
+                        "table \"{}\" has replication = 'quorum', but site \"{}\" is not a replica group",
                         table.name,
                         self.site_name(site)
                     ))
-                    .hint("SELECT name FROM atoll.groups shows those that there are."));
+                    .hint("Use SELECT name FROM atoll.groups to list the replica groups."));
                 }
                 let mut seen = BTreeSet::new();
                 let mut stores = fragment.copies().flat_map(|site| stored_at.get(&site).cloned().unwrap_or(vec![site]));
@@ -66,9 +71,9 @@ impl Catalog {
                         self.site_name(twice),
                         fragment.name
                     ))
-                    .detail("It is a member of a replica group that has a copy.")
+                    .detail("The site is a member of a replica group that has a replica of the fragment.")
                     .hint(
-                        "Move the fragment by way of a site that is not part of either, or change the group's members.",
+                        "Move the fragment through an intermediate site that belongs to neither, or change the group's members.",
                     ));
                 }
             }
@@ -81,24 +86,24 @@ impl Catalog {
         for name in GroupOptions::of(&group.options)?.members {
             let member = &*self.sites[&self.site_named(&name)?];
             if member.engine == SiteEngine::Quorum {
-                return Err(invalid(format!("site \"{name}\" is a replica group, and cannot be a member of one")));
+                return Err(invalid(format!("site \"{name}\" is a replica group and cannot be a member of another")));
             }
             if let Some(other) = members.iter().find(|other| other.engine != member.engine) {
-                return Err(invalid(format!("members \"{}\" and \"{name}\" are of different engines", other.name))
+                return Err(invalid(format!("members \"{}\" and \"{name}\" use different engines", other.name))
                     .detail(
-                        "What one engine takes, another may refuse, and a commit has to be applied at every member.",
+                        "Every member must apply every commit, but one engine may reject data that another accepts.",
                     ));
             }
             if let Some(other) = members.iter().find(|other| other.node().is_some() && other.node() == member.node()) {
-                return Err(invalid(format!("members \"{}\" and \"{name}\" are at the same node", other.name))
-                    .hint("They would fail together: name sites of different nodes."));
+                return Err(invalid(format!("members \"{}\" and \"{name}\" are on the same node", other.name))
+                    .hint("Sites on one node fail together. Specify sites on different nodes."));
             }
             members.push(member);
         }
         Ok(())
     }
 
-    /// Refuses to drop a site that a group needs.
+    /// Checks that a site is not a member of any replica group, so that it can be dropped.
     pub(super) fn check_no_member(&self, name: &str) -> Result<()> {
         let has = |group: &&Site| group.group().is_some_and(|options| options.members.iter().any(|m| m == name));
         let Some(group) = self.groups().find(has) else { return Ok(()) };
@@ -106,13 +111,13 @@ impl Catalog {
             ErrorKind::DependentObjects,
             format!("cannot drop site \"{name}\" because it is a member of replica group \"{}\"", group.name),
         )
-        .hint(format!("ALTER SITE {} OPTIONS (SET members '…') replaces it.", group.name)))
+        .hint(format!("Use ALTER SITE {} OPTIONS (SET members '…') to replace the member.", group.name)))
     }
 }
 
-/// Groups that are found or made.
+/// Finds or creates the replica groups that a command needs.
 struct Groups {
-    /// With those that were made.
+    /// The catalog, including the groups created so far.
     catalog: Catalog,
     commands: Vec<CatalogCommand>,
 }
@@ -129,9 +134,9 @@ impl Groups {
         if !makes_groups {
             let Some(option) = table.group.keys().next() else { return Ok(()) };
             return Err(invalid(format!(
-                "option \"{option}\" is for the replica groups that replication = 'quorum' makes"
+                "option \"{option}\" only applies when replication = 'quorum' creates new replica groups"
             ))
-            .hint("Of a group that is there, ALTER SITE changes it."));
+            .hint("Use ALTER SITE to change the options of an existing group."));
         }
         let sites =
             if named.is_empty() { self.catalog.one_site_per_node(self.catalog.embedded_sites()) } else { named };
@@ -144,11 +149,13 @@ impl Groups {
         if sites.len() < replicas.max(REPLICAS) as usize {
             let needed = replicas.max(REPLICAS);
             return Err(invalid(format!(
-                "replication = 'quorum' needs {needed} sites here, there are {}",
+                "replication = 'quorum' requires {needed} sites for this table, but found {}",
                 sites.len()
             ))
             .detail("In a cluster, the members of a replica group must be on different nodes.")
-            .hint("Start more nodes, make sites with CREATE SITE, or name some: WITH (sites = 'm1, m2, m3')."));
+            .hint(
+                "Start more nodes, create sites with CREATE SITE, or specify sites using WITH (sites = 'm1, m2, m3').",
+            ));
         }
         let mut groups = vec![];
         for at in 0..sites.len() {
@@ -162,7 +169,7 @@ impl Groups {
         Ok(())
     }
 
-    /// The name of a group with these members and options.
+    /// Returns the name of a group with these members and options, creating the group if none exists.
     fn of(&mut self, members: &[SiteId], options: &BTreeMap<String, String>) -> Result<String> {
         let names: Vec<String> = members.iter().map(|member| self.catalog.site_name(*member)).collect();
         let mut options = options.clone();

@@ -1,7 +1,10 @@
-//! Which heirs a split, a merge or a salted key gives: their bounds, names and sites.
+//! Plans the target fragments of a split, a merge or a salted key: their bounds, names and sites.
 //!
-//! Invariants: the first heir stays at the sites of the first source; rows of a declared fragment stay at the sites that were declared; other heirs go to
-//! sets of sites that the table uses already, so they have as many copies as their neighbours, of engines that can hold the table.
+//! Invariants:
+//! - The first target fragment stays on the sites of the first source fragment.
+//! - The rows of a declared fragment stay on the declared sites.
+//! - Other targets use site sets that the table already uses. They therefore have as many replicas as their siblings,
+//!   on engines that can store the table.
 
 use super::create::is_of;
 use super::fragments::check_hash;
@@ -9,9 +12,9 @@ use super::{limits, names};
 use crate::catalog::{Catalog, Reshape, Table};
 use crate::{Error, ErrorKind, FragmentBounds, Fragmentation, RangeBound, Result, SiteId, Value, compare_bounds};
 
-/// A succession of the table that the others are derived from.
+/// A repartition plan for the root of a group of co-located tables.
 pub(super) struct Plan {
-    /// Positions.
+    /// The positions of the source fragments.
     pub(super) sources: Vec<usize>,
     pub(super) heirs: Vec<Heir>,
 }
@@ -22,23 +25,23 @@ pub(super) struct Heir {
     pub(super) sites: Vec<SiteId>,
 }
 
-/// What an heir is called.
+/// The naming rule for a target fragment.
 #[derive(Clone, Copy)]
 pub(super) enum Name {
-    /// As the first source.
+    /// The name of the first source fragment.
     Kept,
-    /// The table's name, a word, and the first number from this one on that is free.
+    /// The table name, followed by this prefix and the first unused number starting from the given one.
     Numbered(&'static str, u32),
 }
 
-/// Sources and heirs, which have no sites yet.
+/// The source positions and the target bounds and names, before sites are assigned.
 type Shape = (Vec<usize>, Vec<(FragmentBounds, Name)>);
 
 impl Catalog {
     pub(super) fn plan_heirs(&self, table: &Table, reshape: &Reshape, down: &[SiteId]) -> Result<Plan> {
         if table.fragmentation == Fragmentation::None {
-            return Err(Error::unsupported(format!("table \"{}\" is in one piece, and stays so", table.name))
-                .hint("Tables with PARTITION BY, or WITH (fragments = …), can be split."));
+            return Err(Error::unsupported(format!("cannot repartition unfragmented table \"{}\"", table.name))
+                .hint("Only tables created with PARTITION BY or WITH (fragments = …) can be split."));
         }
         let position = |name: &str| self.fragment_named(Some(&table.name), name).map(|(_, at)| at);
         let (sources, heirs) = match reshape {
@@ -48,12 +51,13 @@ impl Catalog {
             Reshape::Unsalt(key) => unsalt(table, key)?,
         };
         if let Some(adopted) = sources.iter().map(|at| &table.fragments[*at]).find(|f| !f.adopted.is_empty()) {
-            return Err(Error::unsupported(format!("fragment \"{}\" is an adopted table", adopted.name))
-                .hint("MOVE FRAGMENT makes a copy that is Atoll's own, and that can be split, merged and salted."));
+            return Err(Error::unsupported(format!("fragment \"{}\" is an adopted table", adopted.name)).hint(
+                "Use MOVE FRAGMENT to copy it into a table managed by Atoll, which can be split, merged and salted.",
+            ));
         }
         let mut rest = table.clone();
         rest.fragments.retain(|f| sources.iter().all(|at| table.fragments[*at].id != f.id));
-        limits::check("fragments of a table", rest.fragments.len() + heirs.len() - 1, limits::FRAGMENTS)?;
+        limits::check("fragments in a table", rest.fragments.len() + heirs.len() - 1, limits::FRAGMENTS)?;
         for (bounds, _) in &heirs {
             if let FragmentBounds::Hash { modulus, remainder } = bounds {
                 check_hash(&rest, &table.fragments[sources[0]].name, *modulus, *remainder)?;
@@ -64,7 +68,8 @@ impl Catalog {
         Ok(Plan { heirs: heirs.collect(), sources })
     }
 
-    /// Apart from each other, where that is allowed, so that the load is shared; and where the table has least.
+    /// Chooses the sites of the target fragments. Where allowed, targets go to different sites to spread the load,
+    /// preferring those with the fewest fragments of the table.
     fn sites_of_heirs(&self, table: &Table, first: usize, heirs: usize, down: &[SiteId]) -> Vec<Vec<SiteId>> {
         let home = &table.fragments[first].replicas;
         let mut sets: Vec<(&Vec<SiteId>, usize)> = vec![];
@@ -81,7 +86,7 @@ impl Catalog {
         in_turn.cycle().take(heirs).cloned().collect()
     }
 
-    /// Whether a fragment of a table is a relation of its own.
+    /// Returns true if `fragment` was declared with `PARTITION OF` and therefore has its own relation name.
     pub(super) fn declares(&self, table: &Table, fragment: &str) -> bool {
         self.fragment(fragment).is_some_and(|(of, _)| of.id == table.id)
     }
@@ -89,19 +94,24 @@ impl Catalog {
     fn salt(&self, table: &Table, key: &[Value], buckets: u32) -> Result<Shape> {
         let (home, old) = places_of(table, key)?;
         if !(2..=limits::BUCKETS).contains(&buckets) {
-            return Err(invalid(format!("a key is salted into 2 to {} buckets", limits::BUCKETS)));
+            return Err(invalid(format!("number of buckets must be between 2 and {}", limits::BUCKETS)));
         }
         if old.len() == buckets as usize {
-            return Err(state(format!("the key is salted into {buckets} buckets already")));
+            return Err(state(format!("the key is already salted into {buckets} buckets")));
         }
         if table.fragments[home].bounds == FragmentBounds::Default {
             return Err(Error::unsupported("salting a key of the default fragment is not supported")
-                .hint("Give it a fragment of its own first."));
+                .hint("Create a separate fragment for the key first."));
         }
         let has_many = |t: &Table| t.key_positions().iter().any(|at| !t.fragmentation_positions().contains(at));
         if !self.co_located(table.id).iter().filter_map(|id| self.tables.get(id)).any(|t| has_many(t)) {
-            return Err(invalid(format!("a key of table \"{}\" has one row, which cannot be spread", table.name))
-                .detail("Salting places rows by the rest of their primary key, and there is none."));
+            return Err(invalid(format!(
+                "cannot salt a key of table \"{}\" because each key has only one row",
+                table.name
+            ))
+            .detail(
+                "Salting distributes rows by the primary key columns outside the partition key, and there are none.",
+            ));
         }
         let bucket =
             |bucket| (FragmentBounds::Bucket { key: key.to_vec(), buckets, bucket }, Name::Numbered("bucket_", 0));
@@ -112,7 +122,7 @@ impl Catalog {
         })
     }
 
-    /// The name of an heir in one of the tables that lie together, beside those of its siblings.
+    /// Chooses the name of a target fragment in one of the co-located tables, avoiding the names in `siblings`.
     pub(super) fn name_heir(&self, table: &Table, sources: &[usize], name: Name, siblings: &[String]) -> String {
         let Name::Numbered(word, mut number) = name else { return table.fragments[sources[0]].name.clone() };
         let stays =
@@ -138,41 +148,40 @@ fn split(table: &Table, source: usize, at: Option<&[Value]>) -> Result<Shape> {
             let Some(modulus) = half.checked_mul(2) else {
                 return Err(Error::new(
                     ErrorKind::ProgramLimit,
-                    format!("fragment \"{name}\" has the largest modulus"),
+                    format!("fragment \"{name}\" already has the maximum modulus"),
                 ));
             };
             let hash = |remainder| FragmentBounds::Hash { modulus, remainder };
             vec![(hash(*remainder), Name::Kept), (hash(remainder + half), Name::Numbered("", remainder + half))]
         }
         (FragmentBounds::Hash { .. }, Some(_)) => {
-            return Err(
-                invalid(format!("fragment \"{name}\" is split by its hash, not at a key")).hint("Leave out AT.")
-            );
+            return Err(invalid(format!("cannot split hash fragment \"{name}\" at a key")).hint("Omit the AT clause."));
         }
         (FragmentBounds::Range { from, to }, Some(at)) => {
             check_values(table, at, 1)?;
             let mut cut: Vec<RangeBound> = at.iter().cloned().map(RangeBound::Value).collect();
             cut.resize(from.len(), RangeBound::Min);
             if compare_bounds(from, &cut).is_ge() || compare_bounds(&cut, to).is_ge() {
-                return Err(invalid(format!("the key does not divide fragment \"{name}\""))
-                    .detail("It has to be above the fragment's lower bound, and below its upper one."));
+                return Err(invalid(format!("split key is out of range for fragment \"{name}\""))
+                    .detail("The key must be above the fragment's lower bound and below its upper bound."));
             }
             let lower = FragmentBounds::Range { from: from.clone(), to: cut.clone() };
             let upper = FragmentBounds::Range { from: cut, to: to.clone() };
             vec![(lower, Name::Kept), (upper, Name::Numbered("", table.fragments.len() as u32))]
         }
         (FragmentBounds::Range { .. }, None) => {
-            return Err(state(format!("no key is known that divides the rows of fragment \"{name}\"")).hint(
-                "Say one: SPLIT FRAGMENT … AT (…). The rows of a single key are spread by ALTER TABLE … SALT KEY.",
+            return Err(state(format!("could not find a split key for fragment \"{name}\"")).hint(
+                "Specify one with SPLIT FRAGMENT … AT (…). To distribute the rows of a single key, use \
+ALTER TABLE … SALT KEY.",
             ));
         }
         (FragmentBounds::Bucket { .. }, _) => {
             return Err(Error::unsupported(format!("fragment \"{name}\" is a bucket, which cannot be split"))
-                .hint("ALTER TABLE … SALT KEY gives its key more buckets."));
+                .hint("Use ALTER TABLE … SALT KEY to increase the number of buckets."));
         }
         _ => {
             return Err(Error::unsupported(format!("splitting fragment \"{name}\" is not supported"))
-                .detail("Fragments by hash and by range can be split; lists and default fragments cannot."));
+                .detail("Hash and range fragments can be split, but list and default fragments cannot."));
         }
     };
     Ok((vec![source], heirs))
@@ -184,7 +193,8 @@ fn merge(table: &Table, a: usize, b: usize) -> Result<Shape> {
     let Some((sources, bounds)) = in_order.or_else(|| Some((vec![b, a], other.bounds.merged_with(&one.bounds)?)))
     else {
         return Err(invalid(format!("fragments \"{}\" and \"{}\" cannot be merged", one.name, other.name)).detail(
-            "Ranges merge if one ends where the other begins; hashes, if they have one modulus and their remainders differ by half of it.",
+            "Range fragments must be adjacent. Hash fragments must have the same modulus, and remainders that \
+differ by half of it.",
         ));
     };
     Ok((sources, vec![(bounds, Name::Kept)]))
@@ -198,24 +208,30 @@ fn unsalt(table: &Table, key: &[Value]) -> Result<Shape> {
     Ok(([home].into_iter().chain(buckets).collect(), vec![kept(table, home)]))
 }
 
-/// The fragment within whose bounds a key is, and its buckets.
+/// Returns the position of the fragment whose bounds contain `key`, and the positions of the key's buckets.
 fn places_of(table: &Table, key: &[Value]) -> Result<(usize, Vec<usize>)> {
     check_values(table, key, table.fragmentation_positions().len())?;
     let key: Vec<&Value> = key.iter().collect();
     let home = table.fragments.home_of(&key);
-    let home = home.ok_or_else(|| invalid(format!("no fragment of table \"{}\" takes the key", table.name)))?;
+    let home = home.ok_or_else(|| invalid(format!("no fragment of table \"{}\" found for the key", table.name)))?;
     Ok((home, table.fragments.buckets_of(&key)))
 }
 
-/// Makes sure that values are the first ones of a fragmentation key, so many at least.
+/// Checks that `values` is a valid prefix of the fragmentation key with at least `min_len` values.
 fn check_values(table: &Table, values: &[Value], least: usize) -> Result<()> {
     let columns: Vec<_> = table.fragmentation_positions().into_iter().map(|at| &table.columns[at]).collect();
     if !(least..=columns.len()).contains(&values.len()) {
         let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-        return Err(invalid(format!("the partition key of table \"{}\" is ({})", table.name, names.join(", "))));
+        return Err(invalid(format!(
+            "wrong number of values: the partition key of table \"{}\" is ({})",
+            table.name,
+            names.join(", ")
+        )));
     }
     match columns.iter().zip(values).find(|(column, value)| value.is_null() || !is_of(&column.ty, value)) {
-        Some((column, _)) => Err(invalid(format!("column \"{}\" needs a value of type {}", column.name, column.ty))),
+        Some((column, _)) => {
+            Err(invalid(format!("column \"{}\" requires a non-null value of type {}", column.name, column.ty)))
+        }
         None => Ok(()),
     }
 }

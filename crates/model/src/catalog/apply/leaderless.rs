@@ -1,6 +1,7 @@
-//! The rules of leaderless tables.
+//! Validates the definitions of leaderless tables.
 //!
-//! Invariant: nothing is declared of such a table that two copies, each keeping it, could break together.
+//! Invariant: a leaderless table has no constraint that could hold on two replicas separately but be violated when
+//! their writes are merged.
 
 use super::words::names_column;
 use crate::catalog::{
@@ -9,11 +10,12 @@ use crate::catalog::{
 use crate::{ColumnId, Error, ErrorKind, Fragmentation, Result, SiteEngine, SqlType};
 use std::sync::Arc;
 
-/// Index numbers from this one on are the store's, for what it keeps beside the rows of a leaderless table.
+/// The first index number reserved for the storage engine, which uses these for a leaderless table's replication
+/// metadata.
 const RESERVED_INDEXES: u16 = 0xFF00;
 
 impl Catalog {
-    /// Gives a new table the column for siblings, if it shows them and has not declared it.
+    /// Adds the siblings column to a new table with `conflict = 'vector'`, unless the table declares it.
     pub(super) fn add_siblings(&mut self, table: &mut Table) -> Result<()> {
         let shows = table.leaderless().is_some_and(|options| options.conflict == Conflict::Vector);
         if !shows || table.position_of(SIBLINGS_COLUMN).is_some() {
@@ -22,7 +24,7 @@ impl Catalog {
         self.add_column(table, &NewColumn { not_null: false, ..NewColumn::required(SIBLINGS_COLUMN, SqlType::Jsonb) })
     }
 
-    /// Refuses a catalog that breaks the invariant of this file.
+    /// Checks the invariant of this module for every table that has changed since `before`.
     pub(super) fn check_leaderless(&self, before: &Catalog) -> Result<()> {
         for (id, table) in &self.tables {
             let old = before.tables.get(id);
@@ -36,8 +38,12 @@ impl Catalog {
             if let Fragmentation::Derived { parent, .. } = &table.fragmentation
                 && let Some(table) = leaderless(parent).or(leaderless(id))
             {
-                return Err(refused(table, "colocate_with", "A row's place must follow from its own key.")
-                    .hint("Tables with PARTITION BY HASH of equal values, and the same options, lie side by side."));
+                return Err(refused(
+                    table,
+                    "colocate_with",
+                    "The location of a row must be determined by its own key.",
+                )
+                .hint("Tables that use PARTITION BY HASH with the same options store equal keys on the same sites."));
             }
             let Some(options) = table.leaderless() else { continue };
             self.check_kind(table)?;
@@ -50,15 +56,16 @@ impl Catalog {
 
     fn check_kind(&self, table: &Table) -> Result<()> {
         if self.topics.contains_key(&table.id) || self.materialized.contains_key(&table.id) {
-            return Err(Error::unsupported("only plain tables can have replication = 'leaderless'")
-                .hint("replication = 'quorum' goes on without some of the copies as well."));
+            return Err(Error::unsupported("only regular tables can have replication = 'leaderless'")
+                .hint("Use replication = 'quorum', which also tolerates unavailable replicas."));
         }
         if table.next_index > RESERVED_INDEXES {
             return Err(Error::new(ErrorKind::ProgramLimit, "all index numbers of this table have been used"));
         }
         if table.on_replica_down != OnReplicaDown::Refuse {
-            return Err(invalid("on_replica_down is for replication = 'all'".to_owned())
-                .hint("Copies of a leaderless table always catch up; write_quorum says how many a write needs."));
+            return Err(invalid("on_replica_down is only valid with replication = 'all'".to_owned()).hint(
+                "Replicas of a leaderless table always catch up. Use write_quorum to set how many a write requires.",
+            ));
         }
         Ok(())
     }
@@ -68,11 +75,11 @@ impl Catalog {
         for fragment in &table.fragments {
             let is_foreign = |site: &_| self.sites.get(site).is_some_and(|site| site.engine != SiteEngine::Embedded);
             if let Some(site) = fragment.copies().find(is_foreign) {
-                let what = format!("a copy at site \"{}\"", self.site_name(site));
-                return Err(refused(table, &what, "Only embedded sites keep the versions of rows.")
-                    .hint("Name embedded sites: WITH (sites = '…')."));
+                let what = format!("a replica on site \"{}\"", self.site_name(site));
+                return Err(refused(table, &what, "Only embedded sites store row versions.")
+                    .hint("Specify embedded sites using WITH (sites = '…')."));
             }
-            // A fragment that has lost a copy for good must be able to get another one.
+            // Skip existing fragments unless the options changed, so that a permanently lost replica can be replaced.
             if !has_new_options && old.is_some_and(|old| old.fragment_position(fragment.id).is_some()) {
                 continue;
             }
@@ -81,29 +88,29 @@ impl Catalog {
                 if quorum as usize > copies {
                     let message =
                         format!("{name} = {quorum} cannot be met: fragment \"{}\" has {copies}", fragment.name);
-                    return Err(invalid(message + if copies == 1 { " copy" } else { " copies" })
-                        .hint("Lower it, or raise \"replicas\"."));
+                    return Err(invalid(message + if copies == 1 { " replica" } else { " replicas" })
+                        .hint("Lower the quorum, or increase \"replicas\"."));
                 }
             }
             let is_new = old.and_then(|old| old.leaderless()).is_none_or(|old| old.topology != options.topology);
             if let Some((from, to)) = options.topology.gap(&fragment.replicas).filter(|_| is_new) {
                 let (from, to) = (self.site_name(from), self.site_name(to));
-                return Err(invalid(format!("the topology has no way from site \"{from}\" to site \"{to}\""))
-                    .hint("Each copy has to reach every other: 'a -> b, b -> a'."));
+                return Err(invalid(format!("the topology has no path from site \"{from}\" to site \"{to}\""))
+                    .hint("Every replica must be able to reach every other, as in 'a -> b, b -> a'."));
             }
         }
         Ok(())
     }
 }
 
-/// Notes how a new column is merged.
+/// Records the merge function of a new CRDT column.
 pub(super) fn merge_column(table: &mut Table, column: ColumnId, merge: Merge) -> Result<()> {
     let Some(options) = table.leaderless_mut().filter(|options| options.conflict == Conflict::Crdt) else {
         return Err(Error::unsupported(format!(
-            "type {} is for leaderless tables with conflict = 'crdt'",
+            "type {} is only supported in leaderless tables with conflict = 'crdt'",
             merge.name()
         ))
-        .hint("Say WITH (replication = 'leaderless', conflict = 'crdt'), or use bigint or text[]."));
+        .hint("Specify WITH (replication = 'leaderless', conflict = 'crdt'), or use bigint or text[]."));
     };
     options.merged.push((column, merge));
     Ok(())
@@ -111,34 +118,40 @@ pub(super) fn merge_column(table: &mut Table, column: ColumnId, merge: Merge) ->
 
 /// `ALTER TABLE … SET (…)`
 pub(super) fn set_options(table: &mut Table, change: &LeaderlessChange) -> Result<()> {
-    let message = format!("table \"{}\" is not leaderless, and has no such option", table.name);
+    let message = format!("cannot set a leaderless option because table \"{}\" is not leaderless", table.name);
     table.leaderless_mut().ok_or_else(|| invalid(message))?.change(change.clone());
     Ok(())
 }
 
 fn check_constraints(table: &Table, options: &Leaderless) -> Result<()> {
     if table.has_hidden_key() {
-        return Err(Error::unsupported(format!("leaderless table \"{}\" needs a primary key", table.name))
-            .detail("By it, copies know which of their rows are the same.")
-            .hint("A uuid with DEFAULT gen_random_uuid() is one that no copy has to ask another for."));
+        return Err(Error::unsupported(format!("leaderless table \"{}\" must have a primary key", table.name))
+            .detail("Replicas match their rows by primary key.")
+            .hint(
+                "A uuid column with DEFAULT gen_random_uuid() generates keys without coordination between replicas.",
+            ));
     }
     if table.indexes.iter().any(|index| index.unique) {
         return Err(refused(
             table,
             "a unique constraint or index",
-            "Two copies could take one value for different rows.",
+            "Two replicas could accept the same value for different rows.",
         )
-        .hint("Use a plain index, make the value the primary key, or take replication = 'quorum'."));
+        .hint("Use a non-unique index, make the value the primary key, or use replication = 'quorum'."));
     }
     if !table.foreign_keys.is_empty() {
         return Err(foreign_key(table));
     }
     if table.fragmentation_positions().iter().any(|at| !table.key.contains(&table.columns[*at].id)) {
-        return Err(refused(table, "PARTITION BY a column outside of the key", "Two fragments could take one key.")
-            .hint("Add the column to the primary key."));
+        return Err(refused(
+            table,
+            "partitioning by a column outside the primary key",
+            "Two fragments could accept the same primary key.",
+        )
+        .hint("Add the column to the primary key."));
     }
     for check in &table.checks {
-        // Keys never change, so they are the same in all that is merged.
+        // Key columns never change, so they are equal in all versions that are merged.
         let is_named =
             |column: &&Column| !table.key.contains(&column.id) && names_column(&check.expression, &column.name);
         let named: Vec<&Column> = table.columns.iter().filter(is_named).collect();
@@ -148,9 +161,11 @@ fn check_constraints(table: &Table, options: &Leaderless) -> Result<()> {
             return Err(refused(
                 table,
                 &what,
-                "Values that two copies have written could break it once they are merged.",
+                "Merging values written on different replicas could violate the constraint.",
             )
-            .hint("A CHECK may name the key, and one other column that is no counter and no set."));
+            .hint(
+                "A CHECK constraint can reference the primary key and one other column that is not a counter or a set.",
+            ));
         }
     }
     Ok(())
@@ -161,7 +176,7 @@ fn check_columns(table: &Table, options: &Leaderless) -> Result<()> {
     for (column, merge) in merged {
         if table.key.contains(&column.id) || !column.not_null || column.generated.is_some() {
             return Err(Error::unsupported(format!(
-                "column \"{}\" of type {} cannot be part of the key, an identity, or NULL",
+                "column \"{}\" of type {} cannot be part of the primary key, an identity column, or nullable",
                 column.name,
                 merge.name()
             )));
@@ -171,13 +186,13 @@ fn check_columns(table: &Table, options: &Leaderless) -> Result<()> {
     let grows = |column: &&Column| options.merge_of(column.id) == Some(Merge::Set) || is_siblings(options, column);
     if let Some(column) = table.columns.iter().filter(is_indexed).find(grows) {
         let what = format!("an index on column \"{}\"", column.name);
-        return Err(refused(table, &what, "A merge could make a set, or siblings, too long for an index.")
-            .hint("Make each element a row."));
+        return Err(refused(table, &what, "Merging could make a set or a list of siblings too large to index.")
+            .hint("Store each element in a separate row."));
     }
     let holds = |c: &Column| c.ty == SqlType::Jsonb && !c.not_null && !table.key.contains(&c.id);
     if options.conflict == Conflict::Vector && !table.columns.iter().any(|c| is_siblings(options, c) && holds(c)) {
         return Err(Error::unsupported(format!(
-            "a table with conflict = 'vector' needs its column {SIBLINGS_COLUMN} jsonb, which may be NULL"
+            "a table with conflict = 'vector' must have a nullable jsonb column {SIBLINGS_COLUMN}"
         )));
     }
     Ok(())
@@ -188,8 +203,8 @@ fn is_siblings(options: &Leaderless, column: &Column) -> bool {
 }
 
 fn foreign_key(table: &Table) -> Error {
-    refused(table, "a foreign key", "One copy could delete a row while another makes one that refers to it.")
-        .hint("Leave it out, or take replication = 'quorum'.")
+    refused(table, "a foreign key", "One replica could delete a row while another inserts a row that references it.")
+        .hint("Remove the foreign key, or use replication = 'quorum'.")
 }
 
 fn refused(table: &Table, what: &str, why: &str) -> Error {

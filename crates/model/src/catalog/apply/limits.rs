@@ -1,35 +1,35 @@
-//! How large a catalog may grow. It is held in memory as a whole and copied (shallowly) by every DDL statement.
+//! Size limits of the catalog. The whole catalog is held in memory, and every DDL statement makes a shallow copy of it.
 
 use crate::{Error, ErrorKind, Result};
 
-/// Columns of a table, as in PostgreSQL.
+/// Maximum number of columns in a table, as in PostgreSQL.
 pub(super) const COLUMNS: usize = 1600;
-/// Columns of a key, index or foreign key, as in PostgreSQL.
+/// Maximum number of columns in a key, index or foreign key, as in PostgreSQL.
 pub(super) const KEY_COLUMNS: usize = 32;
-/// Secondary indexes of a table.
+/// Maximum number of secondary indexes on a table.
 pub(super) const INDEXES: usize = 256;
-/// Constraints (CHECK, foreign keys) of a table.
+/// Maximum number of CHECK and foreign key constraints on a table.
 pub(super) const CONSTRAINTS: usize = 1024;
-/// Fragments of a table.
+/// Maximum number of fragments in a table.
 pub(super) const FRAGMENTS: usize = 4096;
-/// Buckets of a salted key.
+/// Maximum number of buckets for a salted key.
 pub(super) const BUCKETS: u32 = 64;
-/// Values of a list fragment.
+/// Maximum number of values in a list fragment.
 pub(super) const LIST_VALUES: usize = 65_536;
-/// Tables; likewise views, and sequences.
+/// Maximum number of tables. The same limit applies separately to views and to sequences.
 pub(super) const RELATIONS: usize = 65_536;
-/// Endpoints. Each request is compared with all of them.
+/// Maximum number of endpoints. Each request is matched against all of them.
 pub(super) const ENDPOINTS: usize = 4096;
-/// Consumers. Each has a task of its own.
+/// Maximum number of consumers. Each runs in its own task.
 pub(super) const CONSUMERS: usize = 1024;
-/// Sites.
+/// Maximum number of sites.
 pub(super) const SITES: usize = 1024;
-/// Roles.
+/// Maximum number of roles.
 pub(super) const ROLES: usize = 65_536;
-/// Entries of one access control list.
+/// Maximum number of entries in an access control list.
 pub(super) const ACCESS_ENTRIES: usize = 65_536;
 
-/// Refuses one more when there are `limit` already.
+/// Checks that one more object can be added to the `present` ones without exceeding `limit`.
 pub(super) fn check(what: &str, present: usize, limit: usize) -> Result<()> {
     if present < limit {
         return Ok(());

@@ -49,7 +49,7 @@ impl Table {
 }
 
 impl Catalog {
-    /// The fragments without a good replica.
+    /// Returns the fragments that have no up-to-date replica.
     pub fn lost_fragments(&self) -> impl Iterator<Item = (&Arc<Table>, &Fragment)> {
         self.tables.values().flat_map(|table| table.fragments.iter().filter(|f| f.lost).map(move |f| (table, f)))
     }

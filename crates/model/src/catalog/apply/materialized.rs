@@ -24,14 +24,14 @@ impl Catalog {
         Ok(())
     }
 
-    /// Empties it; the caller brings what its query gives now, in the same transaction.
+    /// Truncates a materialized view. The caller must insert the current query result in the same transaction.
     pub(super) fn refresh(&mut self, name: &str, as_of: Option<i64>) -> Result<()> {
         let id = self.materialized_named(name)?;
         let last = self.materialized.get(&id).and_then(|view| view.as_of);
         if as_of.is_some() && as_of < last {
             return Err(Error::new(
                 ErrorKind::SerializationFailure,
-                format!("materialized view \"{name}\" was refreshed meanwhile"),
+                format!("materialized view \"{name}\" was refreshed concurrently"),
             ));
         }
         self.truncate(&[name.to_owned()], false)?;

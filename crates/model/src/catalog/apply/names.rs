@@ -1,13 +1,13 @@
-//! Names and ids: one name space for all relations, one number space for all objects.
+//! Name resolution and ID allocation. All relations share one namespace, and all objects share one ID space.
 
 use crate::catalog::{Catalog, NamedObject, Table};
 use crate::{ColumnId, Error, ErrorKind, Result, SiteId};
 use std::sync::Arc;
 
-/// Bytes of a name, as in PostgreSQL (`NAMEDATALEN - 1`).
+/// The maximum length of an identifier in bytes, as in PostgreSQL (`NAMEDATALEN - 1`).
 const MAX_NAME: usize = 63;
 
-/// Refuses empty names and such as PostgreSQL would have cut off.
+/// Rejects empty names and names that PostgreSQL would truncate.
 pub(super) fn check(name: &str) -> Result<()> {
     if name.is_empty() {
         return Err(Error::new(ErrorKind::Syntax, "zero-length delimited identifier"));
@@ -37,7 +37,8 @@ pub(super) fn no_column(table: &Table, name: &str) -> Error {
     Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" of relation \"{}\" does not exist", table.name))
 }
 
-/// `<first>_<second>_<label>`, the longer part cut until it fits: PostgreSQL's `makeObjectName`.
+/// Builds `<first>_<second>_<label>`, truncating the longer part until the name fits. Corresponds to PostgreSQL's
+/// `makeObjectName`.
 fn compose(first: &str, second: &str, label: &str) -> String {
     let separators = 1 + usize::from(!second.is_empty());
     let room = MAX_NAME.saturating_sub(label.len() + separators);
@@ -49,12 +50,13 @@ fn compose(first: &str, second: &str, label: &str) -> String {
     if second.is_empty() { format!("{a}_{label}") } else { format!("{a}_{b}_{label}") }
 }
 
-/// At most so many bytes of a text, whole characters.
+/// Truncates `text` to at most `bytes` bytes, at a character boundary.
 fn cut(text: &str, bytes: usize) -> &str {
     &text[..text.floor_char_boundary(bytes)]
 }
 
-/// The first name `<first>_<second>_<label>` that is not taken, cut to the length of an identifier: without a number, then with 1, 2 …
+/// Returns the first unused name of the form `<first>_<second>_<label>`, truncated to the identifier length limit. On a
+/// collision, appends 1, 2 and so on to the label.
 pub fn choose(first: &str, second: &str, label: &str, taken: impl Fn(&str) -> bool) -> String {
     let mut name = compose(first, second, label);
     let mut number = 0u32;
@@ -65,7 +67,7 @@ pub fn choose(first: &str, second: &str, label: &str, taken: impl Fn(&str) -> bo
     name
 }
 
-/// The columns' names joined, as PostgreSQL puts them into the names of indexes and foreign keys.
+/// Joins column names in the way that PostgreSQL does for generated index and foreign key names.
 pub(super) fn joined<'a>(columns: impl IntoIterator<Item = &'a str>) -> String {
     let mut joined = String::new();
     for column in columns {
@@ -81,7 +83,7 @@ pub(super) fn joined<'a>(columns: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 impl Catalog {
-    /// An id that was never used before.
+    /// Allocates a new object ID.
     pub(super) fn fresh_id(&mut self) -> Result<u32> {
         let id = self.next_id;
         self.next_id =
@@ -89,7 +91,7 @@ impl Catalog {
         Ok(id)
     }
 
-    /// Refuses a relation's name that is taken.
+    /// Checks that no relation has this name.
     pub(super) fn check_free(&self, name: &str) -> Result<()> {
         if self.names.contains_key(name) { Err(exists(name)) } else { Ok(()) }
     }
@@ -99,35 +101,35 @@ impl Catalog {
             Some(NamedObject::Table(id)) => self.tables.get(id).cloned().ok_or_else(|| no_relation(name)),
             Some(NamedObject::Fragment(_)) => {
                 Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is a fragment, not a table"))
-                    .hint("Name the table that it belongs to."))
+                    .hint("Specify the table that the fragment belongs to."))
             }
             Some(_) => Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a table"))),
             None => Err(no_relation(name)),
         }
     }
 
-    /// The site of that name, which has to be one for tables.
+    /// Looks up a site that can store tables by name.
     ///
     /// # Errors
-    /// `UndefinedObject`, `WrongObjectType`.
+    /// `UndefinedObject` if the site does not exist. `WrongObjectType` if it is a service.
     pub fn site_named(&self, name: &str) -> Result<SiteId> {
         self.site(name).map(|s| s.id).ok_or_else(|| {
             if let Some(kept) = self.service(name).and_then(|site| site.engine.keeps()) {
-                return Error::new(ErrorKind::WrongObjectType, format!("site \"{name}\" keeps {kept}, and no tables"));
+                return Error::new(ErrorKind::WrongObjectType, format!("site \"{name}\" stores {kept}, not tables"));
             }
             Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" does not exist"))
-                .hint("Make it with CREATE SITE.")
+                .hint("Create it with CREATE SITE.")
         })
     }
 
-    /// A relation's name of the pattern `<first>_<second>_<label>` that is free.
+    /// Returns an unused relation name of the form `<first>_<second>_<label>`.
     pub(super) fn choose_name(&self, first: &str, second: &str, label: &str) -> String {
         choose(first, second, label, |name| self.names.contains_key(name))
     }
 }
 
 impl Table {
-    /// Ids of columns by name, without repetition; `error` is what an unknown name is answered with.
+    /// Resolves column names to IDs and rejects duplicates. `error` builds the error for an unknown name.
     pub(super) fn bind(&self, names: &[String], error: impl Fn(&str) -> Error) -> Result<Vec<ColumnId>> {
         let mut ids = Vec::with_capacity(names.len());
         for name in names {
@@ -145,12 +147,12 @@ impl Table {
         Ok(ids)
     }
 
-    /// Names of columns by id.
+    /// Returns the names of the given columns.
     pub(super) fn column_names(&self, ids: &[ColumnId]) -> Vec<&str> {
         ids.iter().filter_map(|id| self.position(*id)).map(|p| self.columns[p].name.as_str()).collect()
     }
 
-    /// Whether a constraint of that name exists.
+    /// Returns true if the table has a constraint with this name.
     pub fn has_constraint(&self, name: &str) -> bool {
         self.primary_key.as_deref() == Some(name)
             || self.checks.iter().any(|c| c.name == name)

@@ -1,7 +1,7 @@
-//! GRANT and REVOKE: what becomes of an access control list.
+//! Applies GRANT and REVOKE to access control lists, following PostgreSQL's `aclupdate` and `recursive_revoke`.
 //!
-//! Invariants: a list has one entry for each pair of grantee and grantor; whoever gave a privilege still has it with the option to
-//! give it, or is the owner. PostgreSQL's `aclupdate` and `recursive_revoke` are the model.
+//! Invariants: a list has one entry per pair of grantee and grantor. Every grantor either owns the object or still
+//! holds the grant option for the privileges that it granted.
 
 use super::limits;
 use crate::catalog::{AccessEntry, Catalog, Grant, Privileges, Securable};
@@ -23,7 +23,7 @@ impl Catalog {
             } else if grant.grantable {
                 return Err(Error::new(ErrorKind::InvalidGrant, "grant options can only be granted to roles"));
             }
-            // The owner may give everything anyway.
+            // The owner implicitly has all grant options.
             let grantable = grant.grantable && grantee.as_deref() != Some(&owner);
             if grantable {
                 check_circle(&list, &owner, grantee.as_deref(), grant)?;
@@ -67,8 +67,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Takes back everything that a role has on an object, whoever gave it, and what the role has given on: PostgreSQL's
-    /// `RemoveRoleFromObjectACL`, which always cascades.
+    /// Revokes all of a role's privileges on an object, regardless of grantor, and those that the role has granted to
+    /// others. Corresponds to PostgreSQL's `RemoveRoleFromObjectACL`, which always cascades.
     pub(super) fn revoke_all_on(&mut self, object: Securable, role: &str) -> Result<()> {
         let Some(list) = self.stored_list(object) else { return Ok(()) };
         let owner = self.owner(object).to_owned();
@@ -92,7 +92,7 @@ impl Catalog {
         }
     }
 
-    /// Owners and privileges go with what they are about.
+    /// Removes the owners and access control lists of dropped relations.
     pub(super) fn forget_access(&mut self) {
         let Catalog { access, tables, views, sequences, endpoints, .. } = self;
         let there = |id: &crate::RelationId| {
@@ -106,7 +106,8 @@ impl Catalog {
     }
 }
 
-/// Takes privileges (`option_only`: the option to give them) from a grantee, and what the grantee has given on.
+/// Revokes privileges from a grantee, along with the grants that depend on them. With `option_only`, revokes only the
+/// grant option.
 fn take(
     list: &mut Vec<AccessEntry>,
     owner: &str,
@@ -129,7 +130,7 @@ fn take(
         list.remove(at);
     }
     let Some(grantee) = grantee.filter(|g| *g != owner) else { return Ok(()) };
-    // Somebody else may have given the option, too.
+    // The grantee may still hold the grant option from another grantor.
     let others = list.iter().filter(|e| e.grantee.as_deref() == Some(grantee));
     let lost = lost.without(others.fold(Privileges::NONE, |sum, e| sum.and(e.grantable)));
     while let Some(next) = list.iter().find(|e| e.grantor == grantee && !e.privileges.both(lost).is_empty()) {
@@ -143,10 +144,10 @@ fn take(
     Ok(())
 }
 
-/// Refuses options that would come back to whoever gives them: if theirs were revoked, they would keep them by themselves.
+/// Rejects circular grant options, which would let the grantor keep its option after the original grant is revoked.
 fn check_circle(list: &[AccessEntry], owner: &str, grantee: Option<&str>, grant: &Grant) -> Result<()> {
     let (Some(grantee), true) = (grantee, grant.grantor != owner) else { return Ok(()) };
-    // Without what comes from the grantee, the grantor must still be able to give.
+    // The grantor must still hold the grant option once everything that derives from the grantee is removed.
     let mut rest = list.to_vec();
     while let Some(entry) = rest.iter().find(|e| e.grantee.as_deref() == Some(grantee) && !e.grantable.is_empty()) {
         let (grantor, options) = (entry.grantor.clone(), entry.grantable);
@@ -159,7 +160,7 @@ fn check_circle(list: &[AccessEntry], owner: &str, grantee: Option<&str>, grant:
     Err(Error::new(ErrorKind::InvalidGrant, "grant options cannot be granted back to your own grantor"))
 }
 
-/// Another role takes the place of one; entries that thereby become the same are joined.
+/// Replaces role `before` with `after` in a list, merging entries that end up with the same grantee and grantor.
 pub(super) fn rename(list: &mut Vec<AccessEntry>, before: &str, after: &str) {
     let mut renamed: Vec<AccessEntry> = Vec::with_capacity(list.len());
     for mut entry in std::mem::take(list) {

@@ -32,7 +32,7 @@ impl Catalog {
                 format!("cannot drop {object} because other objects depend on it"),
             )
             .detail(listed(&derived))
-            .hint("Drop the derived tables first: their rows lie where this table's rows do."));
+            .hint("Drop the derived tables first. Their placement depends on this table."));
         }
         let children: Vec<(RelationId, String)> = self
             .references_to(table.id)
@@ -126,7 +126,7 @@ impl Catalog {
         self.remove_index((*table).clone(), name, false)
     }
 
-    /// Removes a secondary index, unless a foreign key needs it; with `cascade`, the foreign keys go too.
+    /// Removes a secondary index. If foreign keys depend on it, drops them with `cascade` and fails otherwise.
     pub(super) fn remove_index(&mut self, mut table: Table, name: &str, cascade: bool) -> Result<()> {
         let Some(at) = table.indexes.iter().position(|i| i.name == name) else { return Ok(()) };
         let index = table.indexes.remove(at);
@@ -164,8 +164,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Gives every fragment of the tables a new id, under which there are no rows. Those with adopted copies keep theirs: whoever applies the
-    /// command deletes their rows.
+    /// Empties the tables by assigning a new ID to each of their fragments. Adopted fragments keep their IDs, so the
+    /// caller must delete their rows.
     pub(super) fn truncate(&mut self, tables: &[String], restart_identity: bool) -> Result<()> {
         let mut emptied = vec![];
         for name in tables {

@@ -1,7 +1,10 @@
-//! Roles and their membership in each other.
+//! Role and role membership commands.
 //!
-//! Invariants: memberships form no circle; somebody who may log in is a superuser; [`BOOTSTRAP_ROLE`] is there, as it owns what
-//! nobody else does; no role goes that an owner or an access control list names.
+//! Invariants:
+//! - Memberships form no cycle.
+//! - At least one superuser can log in.
+//! - [`BOOTSTRAP_ROLE`] always exists, because it owns every object that has no other owner.
+//! - A role cannot be dropped while it owns an object or appears in an access control list.
 
 use super::{limits, names};
 use crate::catalog::{BOOTSTRAP_ROLE, Catalog, Membership, Role, RoleChange, Securable};
@@ -59,7 +62,7 @@ impl Catalog {
         self.check_superuser_left()
     }
 
-    /// What a role owns and has privileges for.
+    /// Describes the objects that `role` owns or has privileges on.
     fn dependents_of_role(&self, role: &str) -> Vec<String> {
         let owned = self.access.owners.iter().filter(|(_, owner)| *owner == role);
         let mut found: Vec<String> = owned.map(|(id, _)| format!("owner of {}", self.described(*id))).collect();
@@ -84,20 +87,20 @@ impl Catalog {
         }
     }
 
-    /// The role of that name.
+    /// Looks up a role by name.
     ///
     /// # Errors
-    /// `UndefinedObject`.
+    /// `UndefinedObject` if the role does not exist.
     pub fn role_named(&self, name: &str) -> Result<&Arc<Role>> {
         self.roles.get(name).ok_or_else(|| names::no_role(name))
     }
 
-    /// Nobody can lock everybody out.
+    /// Checks that at least one superuser can still log in.
     fn check_superuser_left(&self) -> Result<()> {
         if self.roles.values().any(|r| r.superuser && r.login) {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::NotInPrerequisiteState, "no superuser who may log in would be left")
+        Err(Error::new(ErrorKind::NotInPrerequisiteState, "at least one superuser with LOGIN must remain")
             .hint("Make another role a superuser first."))
     }
 
@@ -105,7 +108,7 @@ impl Catalog {
         self.role_named(role)?;
         self.role_named(member)?;
         self.role_named(grantor)?;
-        // Not as a superuser, who is a member of everything: by memberships alone.
+        // Follow only explicit memberships. A superuser is implicitly a member of every role.
         if self.reached(role, |_| true).contains(member) {
             return Err(Error::new(
                 ErrorKind::InvalidGrant,
@@ -144,14 +147,15 @@ impl Catalog {
         }
         if self.sequences.get(&id).is_some_and(|s| s.owned_by.is_some()) {
             return Err(Error::unsupported(format!("cannot change owner of sequence \"{relation}\""))
-                .detail("The sequence belongs to a column, and so to the owner of its table."));
+                .detail("The sequence is owned by a column, so it has the same owner as that column's table."));
         }
         let before = self.owner_of(id).to_owned();
         self.change_owner(id, &before, owner);
         Ok(())
     }
 
-    /// A relation's owner changes, and with it who stands for the owner in its access control list and in those of its sequences.
+    /// Changes a relation's owner, and replaces the old owner in the access control lists of the relation and its
+    /// sequences.
     fn change_owner(&mut self, id: crate::RelationId, before: &str, owner: &str) {
         if before == owner {
             return;
@@ -169,14 +173,14 @@ impl Catalog {
         }
     }
 
-    /// The table, view, sequence or endpoint of that name.
+    /// Looks up a table, view, sequence or endpoint by name. Only these have their own owner and privileges.
     pub(super) fn own_relation(&self, name: &str) -> Result<crate::RelationId> {
         use crate::catalog::NamedObject as Named;
         match self.names.get(name) {
             Some(Named::Table(id) | Named::View(id) | Named::Sequence(id) | Named::Endpoint(id)) => Ok(*id),
             Some(Named::Fragment(_)) => {
-                Err(Error::unsupported(format!("\"{name}\" is a fragment, whose owner and privileges are its table's"))
-                    .hint("Name the table that it belongs to."))
+                Err(Error::unsupported(format!("fragment \"{name}\" has no owner or privileges of its own"))
+                    .hint("Specify the table that the fragment belongs to."))
             }
             Some(Named::Index(_)) => Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is an index"))),
             None => Err(names::no_relation(name)),
@@ -216,7 +220,7 @@ impl Catalog {
 
     pub(super) fn revoke_all(&mut self, role: &str) -> Result<()> {
         self.role_named(role)?;
-        // It owns whatever has no other owner, which is written down nowhere.
+        // The bootstrap role owns objects implicitly, so they do not appear in `owners`.
         if role == BOOTSTRAP_ROLE {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
@@ -226,8 +230,8 @@ impl Catalog {
         let owned = self.access.owners.iter().find(|(_, owner)| *owner == role);
         if let Some((id, _)) = owned {
             return Err(Error::unsupported("DROP OWNED of a role that owns relations is not supported")
-                .detail(format!("It is the owner of {}.", self.described(*id)))
-                .hint("Drop what it owns, or give it to another role with REASSIGN OWNED."));
+                .detail(format!("The role owns {}.", self.described(*id)))
+                .hint("Drop the objects that the role owns, or transfer them with REASSIGN OWNED."));
         }
         let objects: Vec<Securable> =
             self.access.lists.keys().map(|id| Securable::Relation(*id)).chain([Securable::Schema]).collect();

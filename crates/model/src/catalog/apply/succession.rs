@@ -1,6 +1,7 @@
-//! The steps of a succession, in all tables that lie together.
+//! Applies the steps of a repartition (a split or merge) to all co-located tables.
 //!
-//! Invariant: heirs are made by the definitions that their tables have at the beginning: any other change of one of these tables gives the succession up.
+//! Invariant: target fragments are built from the table definitions as of the start of the repartition. Any other
+//! change to one of these tables aborts it.
 
 use super::heirs::{Plan, state};
 use super::limits;
@@ -9,7 +10,8 @@ use crate::{Error, FragmentBounds, FragmentId, Fragmentation, RelationId, Result
 use std::sync::Arc;
 
 impl Catalog {
-    /// The table that decides where a table's rows lie: the one that it is derived from in the end, or itself.
+    /// Returns the table that determines the placement of `table`: the root of its derivation chain, which may be
+    /// `table` itself.
     pub fn root_of<'a>(&'a self, mut table: &'a Arc<Table>) -> &'a Arc<Table> {
         while let Fragmentation::Derived { parent, .. } = &table.fragmentation
             && let Some(parent) = self.tables.get(parent)
@@ -19,12 +21,13 @@ impl Catalog {
         table
     }
 
-    /// The tables of [`Catalog::co_located`]: each comes after its parent.
+    /// Returns the tables identified by [`Catalog::co_located`], with each parent before its children.
     pub fn co_located_tables(&self, table: RelationId) -> Vec<Arc<Table>> {
         self.co_located(table).iter().filter_map(|id| self.tables.get(id)).cloned().collect()
     }
 
-    /// Whether a version that knows of no successions would misread it.
+    /// Returns true if the catalog uses `auto_split`, a salted key or an ongoing repartition, which older releases
+    /// would misread.
     pub fn has_successions(&self) -> bool {
         self.tables.values().any(|t| t.splitting.auto || t.splitting.succession.is_some() || t.fragments.are_salted())
     }
@@ -36,15 +39,17 @@ impl Catalog {
             (SuccessionStep::Begin { reshape, by_load, down }, None) => {
                 self.check_may_be_split(&root)?;
                 if root.fragments.iter().any(|f| !f.joining.is_empty() || !f.behind.is_empty()) {
-                    return Err(state(format!("copies of table \"{table}\" are being built, or set aside"))
-                        .hint("Its fragments can change when all copies serve: see atoll.moves."));
+                    return Err(state(format!(
+                        "table \"{table}\" has replicas that are being backfilled or are stale"
+                    ))
+                    .hint("Retry when all of its replicas are serving. Their progress is shown in atoll.moves."));
                 }
                 let plan = self.plan_heirs(&root, reshape, down)?;
                 self.begin_succession(root.id, &plan, *by_load)
             }
             (SuccessionStep::Begin { .. }, Some(_)) => {
-                Err(state(format!("fragments of table \"{table}\" are being split or merged already"))
-                    .hint("SELECT * FROM atoll.moves shows it; wait for it, or CANCEL MOVE."))
+                Err(state(format!("fragments of table \"{table}\" are already being split or merged"))
+                    .hint("Check the progress in atoll.moves and wait for it to finish, or use CANCEL MOVE."))
             }
             (_, None) => Err(state(format!("no fragment of table \"{table}\" is being split or merged"))),
             (SuccessionStep::Switch, Some(_)) => {
@@ -57,15 +62,15 @@ impl Catalog {
         }
     }
 
-    /// Makes sure that a table, and those that lie with it, are of a kind whose fragments can change.
+    /// Checks that a table and the tables co-located with it can be repartitioned.
     ///
     /// # Errors
-    /// `NotSupported`.
+    /// `NotSupported` if one of them is a topic or a system table.
     pub fn check_may_be_split(&self, root: &Table) -> Result<()> {
         let is_special = |t: &Arc<Table>| self.topics.contains_key(&t.id) || t.name.starts_with(SYSTEM_SCHEMA);
         match self.co_located_tables(root.id).into_iter().find(is_special) {
-            Some(table) => Err(Error::unsupported(format!("the fragments of \"{}\" cannot change", table.name))
-                .detail("Topics, and tables that the system keeps, have the fragments that they were made with.")),
+            Some(table) => Err(Error::unsupported(format!("cannot repartition \"{}\"", table.name))
+                .detail("Topics and system tables keep the fragments that they were created with.")),
             None => Ok(()),
         }
     }
@@ -107,7 +112,10 @@ impl Catalog {
         let (Some(Succession { sources, heirs, by_load }), Some(&first)) =
             (table.splitting.succession.take(), old.sources().first())
         else {
-            return Err(Error::internal(format!("table \"{}\" has no heirs, and its parent has", table.name)));
+            return Err(Error::internal(format!(
+                "table \"{}\" has no target fragments although its parent is being repartitioned",
+                table.name
+            )));
         };
         if self.declares(&old, &old.fragments[first].name) {
             for source in old.fragments.partitions().filter(|f| sources.contains(&f.id)) {
@@ -140,7 +148,7 @@ impl Catalog {
         }
     }
 
-    /// Gives up the successions of tables that another command has changed, or of whose company.
+    /// Aborts every repartition whose tables, or whose set of co-located tables, have changed since `before`.
     pub(super) fn give_up_disturbed(&mut self, before: &Catalog) {
         for table in before.tables.values().filter(|table| table.splitting.succession.is_some()) {
             let together = before.co_located(table.id);
@@ -151,17 +159,19 @@ impl Catalog {
         }
     }
 
-    /// `auto_split`
+    /// Validates and sets the `auto_split` option.
     pub(super) fn set_auto_split(&self, table: &mut Table, auto: bool) -> Result<()> {
         match table.fragmentation {
             _ if !auto => {}
             Fragmentation::Hash(_) | Fragmentation::Range(_) => self.check_may_be_split(table)?,
             Fragmentation::Derived { .. } => {
-                return Err(Error::unsupported(format!("table \"{}\" is split as its parent is", table.name))
-                    .hint("Set auto_split there: it is for all tables that lie together."));
+                return Err(Error::unsupported(format!("cannot set auto_split on derived table \"{}\"", table.name))
+                    .hint("Set auto_split on the parent table. It applies to all co-located tables."));
             }
             Fragmentation::None | Fragmentation::List(_) => {
-                return Err(Error::unsupported("auto_split is for tables that are fragmented by hash or by range"));
+                return Err(Error::unsupported(
+                    "auto_split is only supported for tables that are fragmented by hash or range",
+                ));
             }
         }
         table.splitting.auto = auto;

@@ -1,4 +1,4 @@
-//! DDL as readable scripts: each line is a command, each answer what the catalog made of it.
+//! Tests of DDL, written as scripts that apply commands to a catalog and check the results.
 
 use crate::*;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ mod losses;
 mod succession;
 mod topics;
 
-/// A catalog and what was done to it.
+/// A catalog to which a test applies commands.
 struct Script {
     catalog: Catalog,
 }
@@ -42,7 +42,7 @@ impl Script {
         }
     }
 
-    /// The SQLSTATE and message with which a command is refused.
+    /// Applies a command that must fail and returns its SQLSTATE and message.
     #[track_caller]
     fn refused(&self, command: CatalogCommand) -> String {
         match self.catalog.apply(&command) {
@@ -63,7 +63,7 @@ impl Script {
         self.catalog.table(name).unwrap_or_else(|| panic!("table {name}"))
     }
 
-    /// `name [bounds] @ sites` of each fragment.
+    /// Formats each fragment as `name [bounds] @ sites`.
     fn fragments(&self, table: &str) -> Vec<String> {
         let site = |id: &SiteId| self.catalog.sites[id].name.clone();
         let show = |f: &Fragment| {
@@ -84,7 +84,7 @@ impl Script {
         self.table(table).fragments.iter().map(show).collect()
     }
 
-    /// What must hold of every catalog: names lead to what bears them, and everything that bears one is found.
+    /// Asserts the catalog's invariants, in particular that the name index lists exactly the named objects.
     #[track_caller]
     fn consistent(&self) {
         let mut names: Vec<String> = vec![];
@@ -100,7 +100,7 @@ impl Script {
             if let Fragmentation::Derived { parent, .. } = t.fragmentation {
                 let parent = &self.catalog.tables[&parent];
                 let sites = |t: &Table| t.fragments.iter().map(|f| f.replicas.clone()).collect::<Vec<_>>();
-                assert_eq!(sites(t), sites(parent), "{} lies with {}", t.name, parent.name);
+                assert_eq!(sites(t), sites(parent), "{} must be co-located with {}", t.name, parent.name);
             }
         }
         names.extend(self.catalog.views.values().map(|v| v.name.clone()));
@@ -112,7 +112,7 @@ impl Script {
     }
 }
 
-/// Columns written as `id integer key, name text unique`.
+/// Builds a table from a column list such as `id integer key, name text unique`.
 fn table(name: &str, columns: &str) -> NewTable {
     let mut new = NewTable::new(name, vec![]);
     let mut key = vec![];
@@ -223,7 +223,7 @@ fn view(name: &str, query: &str, depends_on: &[&str]) -> CatalogCommand {
     }
 }
 
-/// users by region, articles replicated in part, reads derived: the news platform.
+/// Returns part of the news schema: `users`, fragmented by region, and `reads`, derived from it.
 fn news() -> Script {
     let mut s = Script::new();
     s.create(with(table("users", "uid text key, region text"), NewFragmentation::List("region".into())));
@@ -332,9 +332,9 @@ fn tables_that_contradict_themselves() {
             "42704 data type json has no default operator class for access method \"btree\"",
             "0A000 NUMERIC precision 39 must be between 1 and 38",
             "42703 column \"b\" named in partition key does not exist",
-            "42804 column \"a\" is of another type than the column of \"users\" that it refers to",
+            "42804 type of column \"a\" does not match the referenced column of \"users\"",
             "42P01 relation \"nothing\" does not exist",
-            "22023 5 replicas need as many sites, there are 4",
+            "22023 cannot place 5 replicas on 4 sites",
             "42704 site \"nowhere\" does not exist",
             "22023 \"fragments\" must be between 1 and 4096",
         ]
@@ -344,13 +344,13 @@ fn tables_that_contradict_themselves() {
     s.create(table("wide", &wide[..1600].join(",")));
 }
 
-/// Which foreign keys connect rows that lie in corresponding fragments.
+/// Checks which foreign keys connect rows in corresponding fragments.
 #[test]
 fn some_foreign_keys_stay_within_fragments() {
     let mut s = news();
     s.create(with(at(table("articles", "aid integer key, code text unique"), &["bj", "hk"]), NewFragmentation::Copies));
     s.create(table("spread", "id integer key, other integer, tag text"));
-    // Derived from the same users, by the same column.
+    // Also derived from `users`, on the same column.
     s.create(derived(table("logins", "uid text key, n integer"), "users", "uid"));
     let visits = derived(table("visits", "uid text, n integer"), "users", "uid");
     s.create(refers(refers(visits, foreign(&["uid"], "logins", &[])), foreign(&["n"], "spread", &[])));
@@ -370,7 +370,7 @@ fn some_foreign_keys_stay_within_fragments() {
     assert_eq!(together("visits"), ["visits_uid_fkey beside", "visits_n_fkey apart", "visits_uid_fkey1 beside"]);
     assert_eq!(together("likes"), ["likes_aid_fkey apart", "likes_code_fkey apart", "likes_uid_fkey beside"]);
     assert_eq!(together("entries"), ["entries_up_fkey apart"]);
-    // In one fragment, but by a rule of its own, which could make several.
+    // The table has one fragment, but its hash fragmentation could produce more.
     assert_eq!(together("tree"), ["tree_up_fkey apart"]);
     let refusals = [
         s.refuse(refers(table("t", "tag text"), foreign(&["tag"], "spread", &["tag"]))),
@@ -426,12 +426,12 @@ fn what_others_depend_on_stays() {
             "2BP01 cannot drop index p_pkey because constraint p_pkey on table p requires it",
             "2BP01 cannot drop index p_n_key because other objects depend on it",
             "2BP01 cannot drop constraint reads_uid_fkey on table reads because its fragmentation requires it",
-            "2BP01 cannot drop site \"bj\" because fragments live there",
+            "2BP01 cannot drop site \"bj\" because it stores fragments",
             "2BP01 cannot drop table users_bj because other objects depend on it",
             "0A000 cannot truncate a table referenced in a foreign key constraint",
             "42P16 cannot drop column \"region\" because it is part of the partition key of relation \"users\"",
             "2BP01 cannot drop column n of table p because other objects depend on it",
-            "0A000 cannot rename column \"id\" while view \"v\" may read it",
+            "0A000 cannot rename column \"id\" because view \"v\" may read it",
             "2BP01 cannot drop role atoll because it is required by the database system",
         ]
     );
@@ -439,7 +439,7 @@ fn what_others_depend_on_stays() {
     assert!(s.catalog.views.is_empty() && s.table("c").foreign_keys.is_empty());
     let before = s.fragments("reads");
     s.ok(CatalogCommand::Truncate { tables: vec!["users".into(), "reads".into()], restart_identity: false });
-    assert_eq!(s.fragments("reads"), before, "still with their parents, under new ids");
+    assert_eq!(s.fragments("reads"), before, "fragments must still be co-located with their parents under the new IDs");
     s.ok(drop("reads", false));
     s.ok(drop("users", false));
 }
@@ -459,14 +459,14 @@ fn altered_tables() {
     assert!(s.table("u").checks.is_empty() && s.table("u").indexes.is_empty());
     let old = s.catalog.sequence("t_n_seq").map(|q| q.id);
     s.ok(CatalogCommand::Truncate { tables: vec!["u".into()], restart_identity: true });
-    assert_ne!(s.catalog.sequence("t_n_seq").map(|q| q.id), old, "begins anew");
+    assert_ne!(s.catalog.sequence("t_n_seq").map(|q| q.id), old, "the sequence must restart");
     assert_eq!(
         s.refused(CatalogCommand::DropSequence { name: "t_n_seq".into() }),
         "2BP01 cannot drop sequence t_n_seq because other objects depend on it"
     );
     s.ok(alter("u", TableChange::DropColumn { name: "n".into(), cascade: false }));
     assert!(s.catalog.sequences.is_empty());
-    // A new column of an old name is another column.
+    // A new column that reuses a dropped column's name gets a new ID.
     s.ok(alter("u", TableChange::AddColumn(column_of("measure", SqlType::Int4))));
     let ids: Vec<u16> = s.table("u").columns.iter().map(|c| c.id.0).collect();
     assert_eq!(ids, [1, 4, 5]);
@@ -523,7 +523,7 @@ fn tables_of_a_site_are_adopted_once() {
     let part = |name: &str, value: &str, sites: &[&str]| fragment("users", name, list(&[value]), sites);
     s.ok(adopting(part("users_pg", "pg", &["pg"]), "users"));
     assert_eq!(s.table("users").fragments[2].adopted.values().collect::<Vec<_>>(), ["public.users"]);
-    // Those of another site are others.
+    // The same name on another site is a different table.
     s.ok(adopting(part("users_pg2", "pg2", &["pg2"]), "public.users"));
     let whole = |table: NewTable| adopting(CatalogCommand::CreateTable(Box::new(table)), "shop.t");
     let there = |columns: &str| with(at(table("t", columns), &["pg"]), NewFragmentation::Copies);
@@ -539,23 +539,23 @@ fn tables_of_a_site_are_adopted_once() {
     assert_eq!(
         refusals,
         [
-            "42P07 table public.users of site \"pg\" is adopted already, by \"users_pg\"",
-            "22023 a table is adopted at one site",
-            "22023 site \"bj\" has no tables that could be adopted: it is Atoll's own",
-            "22023 \".u\" is no name of a table of a site",
-            "42P16 table \"t\" needs a primary key, to adopt a table of a site",
-            "42P16 only a table in one piece is adopted as a whole",
-            "0A000 adopting rows into table \"t\", which has foreign keys",
+            "42P07 table public.users of site \"pg\" is already adopted by \"users_pg\"",
+            "22023 adopting a table requires exactly one site",
+            "22023 cannot adopt a table from embedded site \"bj\"",
+            "22023 invalid external table name \".u\"",
+            "42P16 table \"t\" must have a primary key to adopt an external table",
+            "42P16 only an unfragmented table can be adopted as a whole",
+            "0A000 cannot adopt rows into table \"t\" because it has foreign keys",
         ]
     );
     s.ok(whole(there("a integer key")));
-    // TRUNCATE gives no new id to what it cannot empty by that.
+    // TRUNCATE keeps the IDs of adopted fragments, because a new ID would not empty them.
     let before: Vec<FragmentId> = s.table("users").fragments.iter().map(|f| f.id).collect();
     s.ok(drop("reads", false));
     s.ok(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false });
     let after: Vec<FragmentId> = s.table("users").fragments.iter().map(|f| f.id).collect();
     assert_eq!(before.iter().zip(&after).map(|(a, b)| a == b).collect::<Vec<_>>(), [false, false, true, true]);
-    // Once it is forgotten, it can be adopted again.
+    // After its fragment is dropped, the table can be adopted again.
     s.ok(drop("users_pg", false));
     s.ok(adopting(part("users_again", "pg", &["pg"]), "users"));
 }
@@ -585,8 +585,8 @@ fn options_of_sites_change_by_name() {
         [
             "42710 option \"url\" provided more than once",
             "42704 option \"pool_size\" not found",
-            "22023 a site of the engine postgres needs the option \"url\"",
-            "22023 an embedded site has no options that can change",
+            "22023 option \"url\" is required for engine postgres",
+            "22023 cannot change the options of an embedded site",
             "42704 site \"nowhere\" does not exist",
         ]
     );

@@ -23,8 +23,10 @@ impl Catalog {
     pub(super) fn set_retention(&mut self, topic: &str, retention: Option<u64>) -> Result<()> {
         let id = self.topic_named(topic)?.id;
         if self.at_broker(id).is_some() {
-            return Err(Error::unsupported(format!("the retention of topic \"{topic}\" is its broker's"))
-                .hint("Change retention.ms with the broker's own tools."));
+            return Err(Error::unsupported(format!(
+                "cannot set the retention of topic \"{topic}\" because it is stored on a broker"
+            ))
+            .hint("Change retention.ms with the broker's administration tools."));
         }
         self.topics.entry(id).or_default().retention = retention;
         Ok(())
@@ -38,31 +40,34 @@ impl Catalog {
         Ok(())
     }
 
-    /// Refuses what a command has made of topics at brokers that only a table with rows can have.
+    /// Rejects changes that a broker-backed topic cannot support, because its events are not stored in its table.
     pub(super) fn check_topics_at_brokers(&self, before: &Catalog) -> Result<()> {
         for (table, at) in self.topics.iter().filter_map(|(id, topic)| self.tables.get(id).zip(topic.broker.as_ref())) {
             let first = |table: &Table| table.fragments.first().map(|fragment| fragment.id);
             let what = if table.primary_key.is_some() || !table.indexes.is_empty() || !table.foreign_keys.is_empty() {
                 "have keys or indexes"
             } else if at.key.iter().any(|column| table.position_of(column).is_none()) {
-                "be without a column of its partition key"
+                "drop or rename a partition key column"
             } else if before.tables.get(&table.id).is_some_and(|old| first(old) != first(table)) {
-                "be emptied"
+                "be truncated"
             } else if before.tables.get(&table.id).is_some_and(|old| !still_reads(old, table, at)) {
-                "change so that its records would not fit any more"
+                "be altered in a way that is incompatible with its existing records"
             } else if self.service(&at.site).is_none() {
-                "be without its site"
+                "exist without its site"
             } else {
                 continue;
             };
-            return Err(Error::unsupported(format!("topic \"{}\" is at a broker, and cannot {what}", table.name)));
+            return Err(Error::unsupported(format!(
+                "topic \"{}\" is stored on a broker and cannot {what}",
+                table.name
+            )));
         }
         Ok(())
     }
 
     pub(super) fn check_no_topics_at(&self, site: &str) -> Result<()> {
         let there = self.tables.values().filter(|table| self.at_broker(table.id).is_some_and(|at| at.site == site));
-        let lines: Vec<String> = there.map(|table| format!("topic {} is at site {site}", table.name)).collect();
+        let lines: Vec<String> = there.map(|table| format!("topic {} depends on site {site}", table.name)).collect();
         if lines.is_empty() {
             Ok(())
         } else {
@@ -76,7 +81,7 @@ impl Catalog {
             return Ok(table);
         }
         Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a topic"))
-            .hint("CREATE TOPIC makes one."))
+            .hint("Use CREATE TOPIC to create a topic."))
     }
 
     pub(super) fn create_consumer(
@@ -89,7 +94,10 @@ impl Catalog {
         names::check(name)?;
         if name.len() > ConsumerDefinition::MAX_NAME {
             let most = ConsumerDefinition::MAX_NAME;
-            return Err(Error::new(ErrorKind::ProgramLimit, format!("a consumer's name has {most} bytes at most")));
+            return Err(Error::new(
+                ErrorKind::ProgramLimit,
+                format!("consumer name cannot be longer than {most} bytes"),
+            ));
         }
         let topic = self.topic_named(&definition.topic)?;
         let needs = depends_on.iter().map(|name| self.relation_read(name)).collect::<Result<BTreeSet<_>>>()?;
@@ -99,9 +107,9 @@ impl Catalog {
             Some(old) if replace => {
                 return Err(Error::new(
                     ErrorKind::InvalidObjectDefinition,
-                    format!("consumer {name} is one of the topic \"{}\"", old.definition.topic),
+                    format!("consumer {name} already consumes topic \"{}\"", old.definition.topic),
                 )
-                .hint("Drop it first. The events that wait for it go with it."));
+                .hint("Drop the consumer first. Its pending events will be discarded."));
             }
             Some(_) => {
                 return Err(Error::new(ErrorKind::DuplicateObject, format!("consumer {name} already exists")));
@@ -132,7 +140,8 @@ impl Catalog {
         self.remove_consumer(&consumer, false)
     }
 
-    /// Drops a consumer with its tables, and what reads them, or refuses because of that.
+    /// Drops a consumer and its tables. Objects that depend on those tables are dropped with `cascade` and cause an
+    /// error otherwise.
     pub(super) fn remove_consumer(&mut self, consumer: &Consumer, cascade: bool) -> Result<()> {
         for table in [consumer.waiting, consumer.rejected] {
             self.release_dependents(&format!("consumer {}", consumer.definition.name), table, cascade)?;
@@ -149,7 +158,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Drops the consumers of a topic that is dropped, or refuses because of them.
+    /// Drops the consumers of a topic that is being dropped. Without `cascade`, fails if there are any.
     pub(super) fn release_consumers(&mut self, topic: &Table, cascade: bool) -> Result<()> {
         let consumers: Vec<Arc<Consumer>> = self.consumers_of(topic.id).cloned().collect();
         if !cascade && !consumers.is_empty() {
@@ -161,7 +170,7 @@ impl Catalog {
     }
 }
 
-/// Whether records that fit one definition of a topic fit the next, and say the same.
+/// Returns true if records that match the `old` topic definition also match `new` and have the same meaning.
 fn still_reads(old: &Table, new: &Table, at: &BrokerTopic) -> bool {
     let stays = old.columns.iter().all(|column| match new.position(column.id) {
         Some(position) => new.columns[position].name == column.name,

@@ -1,16 +1,17 @@
-//! What commands say of tables and their parts: all by name, as no ids are given out yet.
+//! Definitions of tables and their parts in catalog commands. They refer to objects by name because IDs have not been
+//! assigned yet.
 
 use crate::catalog::{Deferral, OnReplicaDown, ReadBalance, ReferentialAction, Replication, SYSTEM_SCHEMA};
 use crate::{SqlType, Value};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A table to be made.
+/// The definition of a new table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewTable {
-    /// Its name.
+    /// The table's name.
     pub name: String,
-    /// Its columns.
+    /// The table's columns.
     pub columns: Vec<NewColumn>,
     /// Primary key: constraint name (default `<table>_pkey`) and columns.
     pub primary_key: Option<(Option<String>, Vec<String>)>,
@@ -20,49 +21,52 @@ pub struct NewTable {
     pub checks: Vec<(String, String)>,
     /// Foreign keys.
     pub foreign_keys: Vec<NewForeignKey>,
-    /// How rows are split.
+    /// The fragmentation scheme.
     pub fragmentation: NewFragmentation,
-    /// Sites over which implicit fragments are spread, or at which every fragment has a copy; empty: all embedded sites.
+    /// The sites across which implicit fragments are distributed, or that each hold a replica of an unfragmented table.
+    /// Empty means all embedded sites.
     pub sites: Vec<String>,
-    /// Number of implicit hash fragments; `None`: one for each site in `sites`.
+    /// The number of implicit hash fragments. `None` means one per site in `sites`.
     pub fragments: Option<u32>,
-    /// Copies of each implicit fragment.
+    /// The number of replicas of each implicit fragment.
     pub replicas: u32,
-    /// How copies agree.
+    /// The replication protocol.
     pub replication: Replication,
-    /// Options of the replica groups that are made for it.
+    /// Options for the replica groups that are created for the table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub group: BTreeMap<String, String>,
-    /// Which copy is read.
+    /// The policy that selects a replica for reads.
     pub read_balance: ReadBalance,
-    /// What becomes of a write while a copy's site is down.
+    /// The behavior of writes while a replica's site is down.
     #[serde(default)]
     pub on_replica_down: OnReplicaDown,
-    /// Its fragments are split and merged by their load.
+    /// True if fragments are split and merged automatically based on load.
     #[serde(default)]
     pub auto_split: bool,
-    /// For how many seconds answers are kept that have read it, at most; `None`: none are.
+    /// The result cache TTL in seconds. `None` disables caching for results that read the table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_ttl: Option<u64>,
-    /// Its one fragment is this table, `schema.name`, which is there already at its one site.
+    /// The existing external table (`schema.name`) to adopt as the only replica of the only fragment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<String>,
 }
 
-/// How a new table's rows are split.
+/// The fragmentation scheme of a new table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum NewFragmentation {
-    /// No clause: hash on the primary key (or hidden key) over the sites.
+    /// No clause. The table is hash-fragmented on its primary key (or hidden key) across the sites.
     Default,
-    /// One fragment, of which every site in `sites` holds a full copy (`WITH (sites = …, replication = 'all')`).
+    /// A single fragment with a replica on every site in `sites` (`WITH (sites = …, replication = 'all')`).
     Copies,
-    /// PARTITION BY LIST (column): fragments are declared by PARTITION OF.
+    /// PARTITION BY LIST (column). Fragments are declared with PARTITION OF.
     List(String),
-    /// PARTITION BY RANGE (columns): as above.
+    /// PARTITION BY RANGE (columns). Fragments are declared with PARTITION OF.
     Range(Vec<String>),
-    /// PARTITION BY HASH (columns): `WITH (fragments = n)` implicit, without it declared by PARTITION OF.
+    /// PARTITION BY HASH (columns). Fragments are created implicitly by `WITH (fragments = n)`, or else declared with
+    /// PARTITION OF.
     Hash(Vec<String>),
-    /// `colocate_with = parent, colocate_on = column`; the parent's column is the one that its own fragmentation or key is on.
+    /// `colocate_with = parent, colocate_on = column`. The column refers to the parent's fragmentation column or
+    /// primary key.
     Derived {
         /// The parent.
         parent: String,
@@ -71,20 +75,20 @@ pub enum NewFragmentation {
     },
 }
 
-/// A column to be made.
+/// The definition of a new column.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewColumn {
-    /// Its name.
+    /// The column's name.
     pub name: String,
-    /// Its type.
+    /// The column's type.
     pub ty: SqlType,
     /// NOT NULL.
     pub not_null: bool,
     /// DEFAULT, as SQL.
     pub default: Option<String>,
-    /// Value for rows that are there already (ADD COLUMN): the default, evaluated.
+    /// The value for existing rows in ADD COLUMN, which is the evaluated default.
     pub missing: Value,
-    /// An owned sequence: (whether GENERATED ALWAYS, the sequence).
+    /// For an identity or serial column, whether it is GENERATED ALWAYS, and the sequence that it owns.
     pub identity: Option<(bool, NewSequence)>,
     /// How concurrent values are merged, in a leaderless table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,7 +96,7 @@ pub struct NewColumn {
 }
 
 impl NewColumn {
-    /// One of a table that the system keeps.
+    /// Creates a NOT NULL column for a system table.
     pub(in crate::catalog) fn required(name: &str, ty: SqlType) -> Self {
         let (name, missing) = (name.to_owned(), Value::Null);
         NewColumn { name, ty, not_null: true, default: None, missing, identity: None, merge: None }
@@ -100,7 +104,7 @@ impl NewColumn {
 }
 
 impl NewTable {
-    /// One with these columns, and nothing else said of it.
+    /// Creates a table definition with the given columns and default settings.
     pub fn new(name: impl Into<String>, columns: Vec<NewColumn>) -> Self {
         NewTable {
             name: name.into(),
@@ -123,38 +127,38 @@ impl NewTable {
         }
     }
 
-    /// One that the system keeps.
+    /// Creates the definition of a system table.
     pub(in crate::catalog) fn kept(name: String, columns: Vec<NewColumn>, key: &[&str]) -> Self {
-        // No table has such a name.
+        // The prefix keeps the constraint name from colliding with a table name.
         let key_name = name.replacen(SYSTEM_SCHEMA, &format!("{SYSTEM_SCHEMA}key_"), 1);
         let key = key.iter().map(|&name| name.to_owned()).collect();
         NewTable { primary_key: Some((Some(key_name), key)), ..NewTable::new(name, columns) }
     }
 }
 
-/// An index to be made.
+/// The definition of a new index.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewIndex {
-    /// Its name; `None`: `<table>_<columns>_idx` (or `_key`), made unique with a number.
+    /// The index's name. Defaults to `<table>_<columns>_idx` (or `_key`), with a number appended if that is taken.
     pub name: Option<String>,
-    /// Its columns.
+    /// The indexed columns.
     pub columns: Vec<String>,
     /// UNIQUE.
     pub unique: bool,
-    /// Made by a constraint.
+    /// True if the index implements a constraint.
     pub constraint: bool,
 }
 
-/// A foreign key to be made.
+/// The definition of a new foreign key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewForeignKey {
-    /// Its name; `None`: `<table>_<columns>_fkey`.
+    /// The constraint's name. Defaults to `<table>_<columns>_fkey`.
     pub name: Option<String>,
     /// The child's columns.
     pub columns: Vec<String>,
     /// The parent's name.
     pub parent: String,
-    /// The parent's columns; empty: its primary key.
+    /// The parent's columns. Empty means its primary key.
     pub parent_columns: Vec<String>,
     /// ON DELETE
     pub on_delete: ReferentialAction,
@@ -164,47 +168,47 @@ pub struct NewForeignKey {
     pub deferral: Deferral,
 }
 
-/// A sequence to be made.
+/// The definition of a new sequence.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewSequence {
-    /// Its name.
+    /// The sequence's name.
     pub name: String,
     /// First value.
     pub start: i64,
-    /// Distance between values.
+    /// The step between consecutive values.
     pub increment: i64,
-    /// Least value.
+    /// Minimum value.
     pub min: i64,
-    /// Greatest value.
+    /// Maximum value.
     pub max: i64,
-    /// Whether it starts anew.
+    /// True if the sequence wraps around when it reaches its limit.
     pub cycle: bool,
 }
 
-/// A fragment to be declared.
+/// The definition of a declared fragment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewFragment {
-    /// Its name.
+    /// The fragment's name.
     pub name: String,
-    /// Which rows belong to it. List and range values are of the fragmentation column's type.
+    /// The fragment's bounds. List and range values have the type of the fragmentation column.
     pub bounds: crate::FragmentBounds,
-    /// The sites of its copies; empty: the table's `sites` in turn.
+    /// The sites of its replicas. If empty, they are chosen round-robin from the table's `sites`.
     pub sites: Vec<String>,
-    /// Its copy is this table, `schema.name`, which is there already at its one site.
+    /// The existing external table (`schema.name`) to adopt as the fragment's only replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<String>,
 }
 
-/// What ALTER TABLE changes.
+/// An ALTER TABLE action.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TableChange {
     /// ADD COLUMN
     AddColumn(NewColumn),
-    /// DROP COLUMN: refused for keys and fragmentation columns.
+    /// DROP COLUMN. Fails for primary key and fragmentation columns.
     DropColumn {
-        /// Its name.
+        /// The column's name.
         name: String,
-        /// Drops views, indexes and constraints that use it as well.
+        /// True if views, indexes and constraints that use the column are dropped too.
         cascade: bool,
     },
     /// RENAME COLUMN
@@ -220,14 +224,14 @@ pub enum TableChange {
     SetDefault {
         /// The column.
         column: String,
-        /// SQL, or none.
+        /// The default expression as SQL, or `None` to drop it.
         default: Option<String>,
     },
-    /// ALTER COLUMN SET/DROP NOT NULL; whoever issues SET has checked the rows.
+    /// ALTER COLUMN SET/DROP NOT NULL. For SET, the caller must have validated the existing rows.
     SetNotNull {
         /// The column.
         column: String,
-        /// Set or drop.
+        /// True for SET, false for DROP.
         not_null: bool,
     },
     /// SET (on_replica_down = …)
@@ -236,23 +240,23 @@ pub enum TableChange {
     SetAutoSplit(bool),
     /// SET (cache_ttl = …), in seconds
     SetCacheTtl(Option<u64>),
-    /// `SET (write_quorum = …)` and its like.
+    /// Sets leaderless options, such as `SET (write_quorum = …)`.
     SetLeaderless(crate::LeaderlessChange),
-    /// ADD CONSTRAINT … CHECK; whoever issues it has checked the rows.
+    /// ADD CONSTRAINT … CHECK. The caller must have validated the existing rows.
     AddCheck {
-        /// Its name.
+        /// The constraint's name.
         name: String,
-        /// SQL.
+        /// The expression, as SQL.
         expression: String,
     },
-    /// ADD CONSTRAINT … FOREIGN KEY; whoever issues it has checked the rows.
+    /// ADD CONSTRAINT … FOREIGN KEY. The caller must have validated the existing rows.
     AddForeignKey(NewForeignKey),
     /// DROP CONSTRAINT (check, unique, foreign key).
     DropConstraint {
-        /// Its name.
+        /// The constraint's name.
         name: String,
     },
-    /// ALTER SEQUENCE … OWNED BY a column: it is dropped with that.
+    /// ALTER SEQUENCE … OWNED BY. Dropping the column then drops the sequence.
     OwnSequence {
         /// The column.
         column: String,
@@ -265,7 +269,7 @@ pub enum TableChange {
         column: String,
         /// ALWAYS, rather than BY DEFAULT.
         always: bool,
-        /// Its sequence.
+        /// The column's sequence.
         sequence: NewSequence,
     },
 }

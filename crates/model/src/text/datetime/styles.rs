@@ -1,13 +1,13 @@
-//! `DateStyle`: the order that numbers of a date are read in, and the form that dates are written in.
+//! `DateStyle`: the field order for date input and the format for date output.
 //!
-//! Invariant: what is written in a style is read back in it as the same date.
+//! Invariant: a date written in a style parses back to the same date in that style.
 
 use super::{MICROS_PER_DAY, civil_from_days, two, write_time};
 use crate::Zone;
 use crate::text::number::write_int;
 use std::fmt;
 
-/// How dates are written.
+/// The output format of dates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DateForm {
     /// `2013-02-28`
@@ -21,7 +21,7 @@ pub enum DateForm {
     German,
 }
 
-/// What the numbers of a date mean that does not begin with a year of three digits or more.
+/// The field order of a date that does not begin with a year of at least three digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DateOrder {
     /// Month, day, year.
@@ -33,17 +33,18 @@ pub enum DateOrder {
     Ymd,
 }
 
-/// The setting `DateStyle`.
+/// The `DateStyle` setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DateStyle {
-    /// How dates are written.
+    /// The output format.
     pub form: DateForm,
-    /// How they are read.
+    /// The input field order.
     pub order: DateOrder,
 }
 
 impl DateStyle {
-    /// The style that is set by a text (`ISO, DMY`) where this one was; `None`: it names none, or two.
+    /// Returns the style that results from applying a setting such as `ISO, DMY` to this one, or `None` if the setting
+    /// is invalid or contradictory.
     pub fn set(self, text: &str) -> Option<DateStyle> {
         let (mut form, mut order) = (None, None);
         for word in text.split(',').map(|word| word.trim().to_ascii_lowercase()) {
@@ -65,7 +66,7 @@ impl DateStyle {
                 return None;
             }
         }
-        // Whoever writes as Germans do reads so, unless told otherwise.
+        // `German` implies DMY unless an order is specified.
         let order = order.or((form == Some(DateForm::German)).then_some(DateOrder::Dmy));
         Some(DateStyle { form: form.unwrap_or(self.form), order: order.unwrap_or(self.order) })
     }
@@ -88,7 +89,7 @@ impl fmt::Display for DateStyle {
     }
 }
 
-/// Writes a date, or with the time of day a timestamp, in a form that is not ISO's; `zone`: what stands behind the time.
+/// Writes a date, or a timestamp if `micros` is given, in a non-ISO format. `zone` is the text that follows the time.
 pub(super) fn write(style: DateStyle, days: i64, micros: Option<i64>, zone: &str, out: &mut Vec<u8>) {
     let (year, month, day) = civil_from_days(days);
     let (year, bc) = if year <= 0 { (1 - year, true) } else { (year, false) };
@@ -150,7 +151,7 @@ pub(super) fn write(style: DateStyle, days: i64, micros: Option<i64>, zone: &str
     }
 }
 
-/// The same for what a zone's clocks show at a moment.
+/// Writes a `timestamptz` in a non-ISO format, as local time in `zone`.
 pub(super) fn write_moment(moment: i64, zone: &Zone, out: &mut Vec<u8>) {
     let local = zone.local(moment);
     let (days, micros) = (local.div_euclid(MICROS_PER_DAY), local.rem_euclid(MICROS_PER_DAY));

@@ -1,4 +1,4 @@
-//! Dates and times as PostgreSQL 15 reads and writes them.
+//! Tests that dates and times are parsed and formatted as in PostgreSQL 15.
 
 use super::super::utf8;
 use super::*;
@@ -91,7 +91,7 @@ fn times() {
     assert!(parse_time("2013-01-01").is_err());
 }
 
-/// What PostgreSQL 15 says of the same.
+/// The expected values come from PostgreSQL 15.
 #[test]
 fn styles() {
     let style = |text: &str| Zone::UTC.with_dates(DateStyle::default().set(text).unwrap_or_default());

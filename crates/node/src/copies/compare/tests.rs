@@ -1,4 +1,4 @@
-//! Golden pairs of runs: `key=value` on each side, `…` where a run was cut, and what is to be done.
+//! Table-driven tests of run comparison. A run is written as `key=value` pairs, followed by `…` if it is truncated.
 
 use super::*;
 use crate::copies::course::{Course, FIRST_ROWS, Pace, Pass, Progress};
@@ -52,7 +52,7 @@ fn run(text: &str) -> Run {
     Run { rows, whole: !text.ends_with('…') }
 }
 
-/// `differing keys; end; rows`.
+/// Compares two runs and formats the result as `differing keys; end; rows`.
 fn told(serving: &str, building: &str) -> String {
     match compare(&table(), &run(serving), &run(building)) {
         Ok(chunk) => {
@@ -69,23 +69,23 @@ fn runs_are_compared_as_far_as_both_are_known() {
     for (serving, building, expected) in [
         ("", "", "; all; 0"),
         ("1=1 2=2 3=3", "1=1 2=2 3=3", "; all; 3"),
-        // Missing, different, too many.
+        // Missing, different and extra rows.
         ("1=1 2=2 3=3", "", "1 2 3; all; 3"),
         ("1=1 2=2 3=3", "1=1 2=5 3=3", "2; all; 3"),
         ("2=2", "1=1 2=2 3=3", "1 3; all; 1"),
         ("1=1 3=3 5=-", "2=2 3=4 5=-", "1 2 3; all; 3"),
-        // Values that are not equal to themselves, or equal and not the same, make no difference for ever.
+        // NaN and signed zeros must not be reported as differences, which could never be repaired.
         ("1=NaN 2=-0", "1=NaN 2=0", "; all; 2"),
         ("1=-", "1=0", "1; all; 1"),
-        // A run that was cut says nothing of what follows.
+        // A truncated run provides no information about later keys.
         ("1=1 2=2 …", "1=1 2=2 3=3 4=4", "; 2; 2"),
         ("1=1 2=2 …", "1=1 2=2 3=3 …", "; 2; 2"),
         ("1=1 2=2 9=9 …", "1=1 2=2 3=3 …", "3; 3; 2"),
         ("5=5 6=6 …", "1=1 2=2 …", "1 2; 2; 0"),
         ("7=7 8=8 …", "", "7 8; 8; 2"),
         ("", "1=1 2=2 …", "1 2; 2; 0"),
-        ("2=2 1=1", "", "a site gave rows of \"t\" out of order"),
-        ("", "1=1 1=2", "a site gave rows of \"t\" out of order"),
+        ("2=2 1=1", "", "a site returned rows of table \"t\" out of order"),
+        ("", "1=1 1=2", "a site returned rows of table \"t\" out of order"),
     ] {
         assert_eq!(told(serving, building), expected, "[{serving}] and [{building}]");
     }
@@ -115,7 +115,7 @@ fn changes_leave_one_image_for_each_key() {
         shown(vec![RowChange::Insert(row("1=1")), RowChange::Delete(row("0=0"))]),
         ["0: gone", "1: Float8(1.0)"]
     );
-    // Two rows change places, a third moves on.
+    // Two rows swap keys, and a third gets a new key.
     assert_eq!(
         shown(vec![update("1=1", "2=1"), update("2=2", "1=2"), update("3=3", "4=3")]),
         ["1: Float8(2.0)", "2: Float8(1.0)", "3: gone", "4: Float8(3.0)"]

@@ -1,4 +1,4 @@
-//! The policy in a closed loop: what it decides is done to a catalog, and it is shown the loads that follow.
+//! Closed-loop tests of the policy: its decisions are applied to a catalog, and the resulting loads are fed back.
 
 use super::*;
 use atoll_model::{
@@ -13,10 +13,10 @@ struct World {
     seconds: u64,
 }
 
-/// Keys with their operations per second, in the order in which they are asked for.
+/// Keys with their operations per second, in access order.
 type Demand = Vec<(i64, f64)>;
 
-/// So many operations per second, spread over these keys in no order.
+/// Spreads a rate evenly over `keys`, in pseudo-random order.
 fn spread(keys: Vec<i64>, per_second: f64) -> Demand {
     let mut demand: Demand = keys.iter().map(|key| (*key, per_second / keys.len() as f64)).collect();
     demand.sort_by_key(|(key, _)| atoll_model::hash_values(&[&Value::Int8(*key), &Value::Null]));
@@ -47,7 +47,7 @@ impl World {
     }
 
     fn apply(&mut self, command: CatalogCommand) {
-        self.catalog = self.catalog.apply(&command).expect("the policy decides what can be done");
+        self.catalog = self.catalog.apply(&command).expect("the policy makes only valid decisions");
     }
 
     fn reshape(&mut self, reshape: Reshape, by_load: bool) {
@@ -57,20 +57,20 @@ impl World {
     }
 
     fn table(&self) -> Arc<Table> {
-        self.catalog.table("t").expect("it was made").clone()
+        self.catalog.table("t").expect("the table was created").clone()
     }
 
     fn place(&self, key: i64) -> usize {
         self.table().place_key(&[&Value::Int8(key)]).expect("every key has a fragment")
     }
 
-    /// Most of a load for the keys of the first fragment.
+    /// Returns a load of which 90% is on the keys of the first fragment.
     fn skewed(&self, per_second: f64) -> Demand {
         let (first, others): (Vec<i64>, Vec<i64>) = (0..4000).partition(|key| self.place(*key) == 0);
         [spread(first, 0.9 * per_second), spread(others, 0.1 * per_second)].concat()
     }
 
-    /// What is decided within so many seconds, and in which of them.
+    /// Runs the policy for `seconds`, and returns each decision with the second in which it was made.
     fn run(&mut self, seconds: u64, demand: &Demand) -> Vec<(u64, Decision)> {
         let (mut decided, mut loads) = (vec![], self.loads(demand));
         for second in 0..seconds {
@@ -111,7 +111,7 @@ fn a_hot_fragment_is_split_until_it_is_like_the_others_and_merged_when_that_is_o
     assert_eq!(splits[0], (3, Decision::Split(0)));
     assert!(splits.iter().all(|(_, decision)| matches!(decision, Decision::Split(_))), "{splits:?}");
     assert!((4..=12).contains(&splits.len()), "{splits:?}");
-    assert_eq!(world.run(1000, &skewed), [], "a steady load leaves the fragments alone");
+    assert_eq!(world.run(1000, &skewed), [], "a steady load causes no further changes");
 
     let merges = world.run(2000, &vec![]);
     assert_eq!((merges[0].0, merges.len()), (COLD_FOR.as_secs(), splits.len()), "{merges:?}");

@@ -1,10 +1,10 @@
-//! Foreign keys that need not hold before the transaction ends: `DEFERRABLE`, `SET CONSTRAINTS`.
+//! Deferred foreign key checks: `DEFERRABLE` and `SET CONSTRAINTS`.
 //!
-//! Every write is checked when it is made, and what is wrong then is noted, if its constraint may wait. So the end of a transaction looks at
-//! those values alone, and one that never was wrong costs nothing.
+//! Every write is checked immediately, and a violation of a deferred constraint is recorded. The commit rechecks only
+//! those values, so a transaction without violations pays nothing.
 //!
-//! Invariant: a transaction commits only when each noted value has a parent's row, locked, or no child's row any more. What was noted stays noted
-//! to the end: a return to a savepoint may undo what has mended it.
+//! Invariant: a transaction commits only if each recorded value has a locked parent row or no longer has a child row. A
+//! violation stays recorded even after it is fixed, because a rollback to a savepoint may undo the fix.
 
 use super::ParentOrder;
 use crate::route;
@@ -17,33 +17,33 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Values that are noted, at most.
+/// Maximum number of recorded violations.
 const MOST: usize = 1_000_000;
 
-/// What a transaction has put off.
+/// A transaction's deferred constraint checks.
 #[derive(Default)]
 pub(crate) struct Deferred {
     modes: Modes,
     open: Vec<Open>,
 }
 
-/// What SET CONSTRAINTS has said: whether to wait.
+/// The modes set by SET CONSTRAINTS. True means deferred.
 #[derive(Clone, Default)]
 pub(crate) struct Modes {
     all: Option<bool>,
     named: HashMap<(RelationId, String), bool>,
 }
 
-/// Values of a foreign key that had no parent's row.
+/// Foreign key values that had no parent row.
 struct Open {
     child: RelationId,
     key: String,
     values: Vec<Value>,
-    /// What to say if it stays so.
+    /// The error to return if the violation remains.
     error: Error,
 }
 
-/// How much was put off by a moment.
+/// The deferred state at a savepoint: the modes and the number of recorded violations.
 pub(crate) type Mark = (Modes, usize);
 
 impl Deferred {
@@ -78,7 +78,7 @@ pub(crate) struct DeferredChecks<'a> {
 }
 
 impl DeferredChecks<'_> {
-    /// A foreign key is violated: notes that, if it may be so until later.
+    /// Records a foreign key violation if the constraint is deferred, and otherwise returns `error`.
     pub(crate) fn violated(&self, child: &Table, key: &ForeignKey, values: &[Value], error: Error) -> Result<()> {
         let mut deferred = self.deferred_state.lock();
         if !deferred.modes.waits(child.id, key) {
@@ -87,16 +87,16 @@ impl DeferredChecks<'_> {
         if deferred.open.len() >= MOST {
             return Err(Error::new(
                 ErrorKind::OutOfMemory,
-                format!("more than {MOST} rows wait for what foreign keys refer to"),
+                format!("more than {MOST} deferred foreign key checks are pending"),
             )
-            .hint("Write the rows that are referred to first."));
+            .hint("Insert the referenced rows first."));
         }
         let open = Open { child: child.id, key: key.name.clone(), values: values.to_vec(), error };
         deferred.open.push(open);
         Ok(())
     }
 
-    /// Checks what was put off, at the end of the transaction.
+    /// Runs all deferred checks at the end of the transaction.
     pub(crate) async fn check_all_deferred(&self) -> Result<()> {
         if self.deferred_state.lock().open.is_empty() {
             return Ok(());
@@ -104,9 +104,9 @@ impl DeferredChecks<'_> {
         self.check_deferred(|_| true).await
     }
 
-    /// Checks what was put off of some constraints.
+    /// Runs the deferred checks of the constraints that `filter` accepts.
     async fn check_deferred(&self, of: impl Fn(&(RelationId, String)) -> bool) -> Result<()> {
-        // What others have committed meanwhile counts.
+        // Take a new snapshot, because concurrent commits may have fixed a violation.
         self.statements.begin().await?;
         let definitions = self.catalog.definitions();
         let mut at = 0;
@@ -117,7 +117,7 @@ impl DeferredChecks<'_> {
                 (open.child, open.key.clone(), open.values.clone(), open.error.clone())
             };
             at += 1;
-            // What was dropped since holds.
+            // Skip constraints that were dropped in the meantime.
             let Some(child) = definitions.tables.get(&child).filter(|child| of(&(child.id, key.clone()))) else {
                 continue;
             };
@@ -141,7 +141,8 @@ impl DeferredChecks<'_> {
         self.has_row(child, 0..child.fragments.len(), &key.columns, values).await
     }
 
-    /// Whether a row's parent is not there yet, and need not be. Nothing is locked: others may add it.
+    /// Returns true if a row's parent does not exist yet and the constraint is deferred. Takes no lock, so that other
+    /// transactions can insert the parent.
     pub(crate) async fn may_come(
         &self,
         child: &Table,
@@ -174,7 +175,7 @@ impl DeferredChecks<'_> {
         Ok(false)
     }
 
-    /// SET CONSTRAINTS; `None`: all.
+    /// Implements SET CONSTRAINTS. `None` means ALL.
     pub(crate) async fn set_deferred(&self, names: Option<&[String]>, deferred: bool) -> Result<()> {
         let named = names.map(|names| find(&self.catalog.definitions(), names)).transpose()?;
         {
@@ -187,12 +188,12 @@ impl DeferredChecks<'_> {
         if deferred {
             return Ok(());
         }
-        // From now on they are checked at once, and so is what has been put off.
+        // Switching to IMMEDIATE also runs the checks deferred so far.
         self.check_deferred(|one| named.as_ref().is_none_or(|named| named.contains(one))).await
     }
 }
 
-/// The constraints with these names.
+/// Resolves the names of deferrable constraints.
 fn find(catalog: &Catalog, names: &[String]) -> Result<Vec<(RelationId, String)>> {
     let mut found = vec![];
     for name in names {

@@ -19,17 +19,17 @@ use futures::TryStreamExt;
 use futures::future::join_all;
 use std::sync::Arc;
 
-/// So many values are looked for at once at other participants.
+/// Maximum number of concurrent lookups at other participants.
 const LOOKUPS: usize = 256;
 
-/// Values that must be found once, or at least, somewhere else.
+/// Values to look up for a uniqueness or foreign key check.
 struct Lookup<K> {
     what: K,
     at: usize,
     values: Vec<Value>,
 }
 
-/// A unique order of a table in which equal values may lie in different fragments.
+/// A unique index whose equal values could be stored in different fragments.
 struct Spanning<'a> {
     index: Option<IndexId>,
     name: &'a str,
@@ -97,7 +97,7 @@ impl ConstraintChecker<'_> {
         Ok(())
     }
 
-    /// Makes sure that a row's parent is there, and stays.
+    /// Checks that a row's parent exists, and locks it.
     async fn check_parent(
         &self,
         table: &Table,
@@ -123,12 +123,12 @@ impl ConstraintChecker<'_> {
         self.deferred.violated(table, key, &lookup.values, missing)
     }
 
-    /// How many values are looked for at once: many, where that takes a round trip each.
+    /// Returns the number of lookups to run concurrently. Concurrency helps only if lookups need a round trip.
     fn lookups_at_once(&self) -> usize {
         if self.node.coordinator.is_alone() { 1 } else { LOOKUPS }
     }
 
-    /// Makes sure of many values that none is in another fragment than its own.
+    /// Checks that none of the values exists in a fragment other than its own.
     async fn check_all_elsewhere(
         &self,
         table: &Arc<Table>,
@@ -141,13 +141,13 @@ impl ConstraintChecker<'_> {
                 continue;
             }
             let looks = some.iter().map(|x| self.check_elsewhere(table, &orders[x.what], x.at, &x.values));
-            // Each to its end, also when another fails: none is left half done.
+            // Run all lookups to completion even if one fails, so that none is cancelled midway.
             join_all(looks).await.into_iter().collect::<Result<()>>()?;
         }
         Ok(())
     }
 
-    /// Makes sure that values that have come to one fragment are in no other.
+    /// Checks that values inserted into one fragment exist in no other.
     async fn check_elsewhere(
         &self,
         table: &Arc<Table>,
@@ -172,7 +172,7 @@ impl ConstraintChecker<'_> {
     }
 }
 
-/// A foreign key of the table being written, ready for look-ups.
+/// A foreign key of the table being written, prepared for lookups.
 struct Reference {
     /// Position in `Table::foreign_keys`.
     key: usize,
@@ -214,7 +214,7 @@ fn spanning(table: &Table) -> Vec<Spanning<'_>> {
         .collect()
 }
 
-/// The values at some positions of a new row, unless one is NULL or the old row has the same.
+/// Returns the new row's values at `positions`, unless one is NULL or all are unchanged.
 fn fresh_values(old: Option<&Row>, new: &Row, positions: &[usize]) -> Option<Vec<Value>> {
     if positions.iter().any(|p| new[*p].is_null()) {
         return None;
@@ -225,10 +225,10 @@ fn fresh_values(old: Option<&Row>, new: &Row, positions: &[usize]) -> Option<Vec
     Some(positions.iter().map(|p| new[*p].clone()).collect())
 }
 
-/// The unique order in which a foreign key's parent is found.
+/// The unique index in which the parent row of a foreign key is looked up.
 pub(super) struct ParentOrder {
     pub(super) index: Option<IndexId>,
-    /// For each column of the order, its position among the foreign key's columns.
+    /// For each index column, its position among the foreign key's columns.
     pub(super) permutation: Vec<usize>,
 }
 
@@ -250,11 +250,16 @@ impl ParentOrder {
             .iter()
             .filter(|i| i.unique)
             .find_map(|i| permuted(&i.columns).map(|permutation| ParentOrder { index: Some(i.id), permutation }))
-            .ok_or_else(|| Error::internal(format!("table \"{}\" has lost the key of a foreign key", parent.name)))
+            .ok_or_else(|| {
+                Error::internal(format!(
+                    "table \"{}\" has no unique index for the referenced columns of a foreign key",
+                    parent.name
+                ))
+            })
     }
 }
 
-/// 23503 for a child without a parent.
+/// Returns the error for a child row without a parent (23503).
 pub(super) fn missing_parent(
     child: &Table,
     name: &str,
@@ -273,7 +278,8 @@ pub(super) fn missing_parent(
 
 const BATCH: usize = 1024;
 
-/// Keys of the rows of one copy that have these values, through the key or an index where one begins with the columns.
+/// Returns the primary keys of a replica's rows that have the given values. Uses the primary key or an index if one
+/// starts with those columns.
 pub(super) async fn keys(
     branch: &dyn Branch,
     replica: &Replica,

@@ -1,7 +1,8 @@
-//! Copies that are tables of a site's own, at the moment when the catalog takes them over, and when TRUNCATE empties them.
+//! Adopted replicas, which are existing tables of an external database: validation on adoption, and TRUNCATE.
 //!
-//! Invariant: when a fragment with an adopted copy is in the catalog, each of its rows belongs to it, and no unique value of them is in another
-//! fragment of the table. Writers that go around Atoll can break that later: nobody is locked out at the site.
+//! Invariant: when a fragment with an adopted replica enters the catalog, all of its rows belong to it, and none of
+//! their unique values is in another fragment of the table. Clients that bypass Atoll can break this later, because the
+//! site does not lock them out.
 
 use super::storage::StorageChange;
 use crate::definitions::Definitions;
@@ -25,7 +26,8 @@ pub(crate) struct Adoption<'a> {
 }
 
 impl Adoption<'_> {
-    /// Looks through the rows of copies that a command adopts, and deletes those of adopted copies that it empties.
+    /// Validates the rows of the replicas that a command adopts, or deletes the rows of adopted replicas that it
+    /// truncates.
     pub(super) async fn take_adopted(
         &self,
         before: &Definitions,
@@ -47,7 +49,7 @@ impl Adoption<'_> {
                 for site in fragment.adopted.keys() {
                     let replica = route::replica(table, at, *site)?;
                     let branch = self.branches.branch_at(*site).await?;
-                    // In `ReadCommitted`, look at what is committed now.
+                    // In `ReadCommitted`, take a new snapshot to see the latest commits.
                     branch.begin_statement();
                     if let Some(some) = misplaced_at(&replica, &*branch, None).await? {
                         return Err(misplaced(table, at, &some));
@@ -71,7 +73,7 @@ impl Adoption<'_> {
         Ok(())
     }
 
-    /// Makes sure that no unique value of a fragment is in another one of its table.
+    /// Checks that none of a fragment's unique values exists in another fragment of the table.
     async fn check_unique_beside_others(&self, table: &Arc<Table>, at: usize) -> Result<()> {
         let key = table.primary_key.as_deref().map(|name| (None, name, &table.key));
         let indexes = table.indexes.iter().filter(|i| i.unique).map(|i| (Some(i.id), i.name.as_str(), &i.columns));
@@ -86,7 +88,7 @@ impl Adoption<'_> {
                         format!("duplicate key value violates unique constraint \"{name}\""),
                     )
                     .detail(format!(
-                        "Key {} is in fragment \"{}\" already.",
+                        "Key {} already exists in fragment \"{}\".",
                         table.describe(columns, &values),
                         table.fragments[other].name
                     ))
@@ -98,7 +100,7 @@ impl Adoption<'_> {
         Ok(())
     }
 
-    /// A value of an index that two fragments have, found by reading both in its order.
+    /// Returns an index value that both fragments contain, found by merging their scans in index order.
     async fn common_value(
         &self,
         table: &Arc<Table>,
@@ -107,10 +109,10 @@ impl Adoption<'_> {
         fragments: [usize; 2],
     ) -> Result<Option<Vec<Value>>> {
         let positions: Vec<usize> = columns.iter().filter_map(|c| table.position(*c)).collect();
-        // Sites need not have one order for these.
+        // Sites may sort these types differently.
         if positions.iter().any(|p| matches!(table.columns[*p].ty, SqlType::Jsonb | SqlType::Array(_))) {
             return Err(Error::unsupported(
-                "adopting rows whose unique jsonb or array values other fragments may have",
+                "adopting rows is not supported when a unique jsonb or array value must be checked across fragments",
             )
             .hint("Fragment the table by these columns."));
         }
@@ -142,12 +144,12 @@ fn misplaced(table: &Table, at: usize, some: &Misplaced) -> Error {
         ErrorKind::CheckViolation,
         format!("{} {rows} of the adopted table {do_not} belong to fragment \"{}\"", some.rows, fragment.name),
     )
-    .detail(format!("One has the key {key}, and {place}."))
-    .hint(format!("Move {them} at the site, or declare other bounds."))
+    .detail(format!("One such row has key {key} and {place}."))
+    .hint(format!("Move {them} in the site's database, or declare different bounds."))
     .table(&table.name)
 }
 
-/// Values in order, one after the other; those that are unique because of a NULL are left out.
+/// Iterates over sorted values, skipping those that contain NULL and therefore cannot conflict.
 struct Ordered<S> {
     chunks: S,
     waiting: VecDeque<Vec<Value>>,

@@ -21,14 +21,14 @@ pub(crate) struct GroupChange<'a> {
 }
 
 impl GroupChange<'_> {
-    /// Commits the groups that a command needs and that are not there, in a transaction of their own.
+    /// Creates the missing groups that a command needs, in a separate transaction.
     pub(super) async fn make_groups(&self, command: &CatalogCommand) -> Result<()> {
         let missing = |catalog: &Catalog| {
             let mut command = self.node.sites.settled(command.clone(), catalog)?;
             let groups = catalog.allocate_to_groups(&mut command)?;
             Ok::<_, Error>((groups, command))
         };
-        // With the lock on the catalog, the other transaction would wait for this one.
+        // If this transaction holds the catalog lock, the separate transaction would deadlock on it.
         if self.catalog.holds_catalog_lock() || missing(&self.node.catalog.current.load())?.0.is_empty() {
             return Ok(());
         }
@@ -38,12 +38,13 @@ impl GroupChange<'_> {
         for group in groups {
             own.apply(group).await?;
         }
-        // None is made for a table that cannot be.
+        // Validate the command first, so that no group is created for an invalid table.
         own.catalog().apply(&command)?;
         own.commit().await.map(drop)
     }
 
-    /// Looks at the members of groups that a command makes or changes, and keeps copies out of the way of groups whose members change.
+    /// Validates the members of a group that a command creates or alters. Also rejects the use of a site that is
+    /// joining or leaving another group.
     pub(super) async fn check_groups(&self, before: &Catalog, next: &Catalog, command: &CatalogCommand) -> Result<()> {
         let (CatalogCommand::CreateSite { name, .. }
         | CatalogCommand::AlterSite { name, .. }
@@ -69,14 +70,14 @@ impl GroupChange<'_> {
                     unsettled.extend(members.iter().filter(|member| !roster.rule.members.contains(member)));
                 }
                 _ if site.engine != SiteEngine::Quorum => continue,
-                // Those that it has already do not come into the way.
+                // Sites that are already members of this group do not conflict.
                 _ => unsettled.retain(|member| !before.stored_at(site.id).contains(member)),
             }
             if let Some(member) = stores.iter().find(|member| unsettled.contains(member)) {
                 let (member, group) = (before.site_name(*member), &group.name);
                 let message = format!("site \"{member}\" is still joining or leaving replica group \"{group}\"");
                 return Err(Error::new(ErrorKind::ObjectInUse, message)
-                    .hint("Try again when that is done: see atoll.group_members."));
+                    .hint("Retry when the membership change has finished. See atoll.group_members."));
             }
         }
         let is_move = matches!(command, CatalogCommand::BeginMove { .. });
@@ -93,7 +94,8 @@ impl GroupChange<'_> {
         draft.check_new(&stores.into_iter().filter(|member| !used.contains(member)).collect()).await
     }
 
-    /// All copies that sites have: those of the catalog, those that this transaction drops, and those that are yet to be purged.
+    /// Returns all replicas that exist on sites: those in the catalog, those that this transaction drops, and those
+    /// waiting to be purged.
     fn kept(&self, next: &Catalog) -> BTreeSet<Purge> {
         let mut kept: BTreeSet<Purge> = self.node.catalog.purges.lock().iter().map(|pending| pending.purge).collect();
         kept.extend(pending_catalog::copies(next).chain(pending_catalog::copies(&self.node.catalog.current.load())));
@@ -101,8 +103,13 @@ impl GroupChange<'_> {
     }
 }
 
-/// A table is put at a group that is not committed.
+/// Returns the error for a table that is placed in an uncommitted group.
 pub(super) fn uncommitted() -> Error {
-    Error::unsupported("making a replica group and using it in a transaction that has changed the catalog is not supported")
-        .hint("COMMIT first. A table with replication = 'quorum' makes its groups if it is the transaction's first change of the catalog.")
+    Error::unsupported(
+        "creating and using a replica group in a transaction that has changed the catalog is not supported",
+    )
+    .hint(
+        "Commit first. A table with replication = 'quorum' creates its groups automatically if it is the \
+transaction's first catalog change.",
+    )
 }

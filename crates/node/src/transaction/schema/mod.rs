@@ -79,7 +79,7 @@ impl SchemaChange<'_> {
         self.groups.check_groups(&ddl.current, &next, &command).await?;
         let next = Arc::new(next);
         match command {
-            // Heirs have their storage from the beginning, and nothing else changes.
+            // Target fragments get their storage when the repartition starts, and nothing else changes.
             CatalogCommand::Succession { .. } => self.storage.define_heirs(&ddl.current, &next).await?,
             _ => self.storage.define_copies(&ddl.current, &next).await?,
         }
@@ -99,7 +99,8 @@ impl SchemaChange<'_> {
         Ok(())
     }
 
-    /// Makes sure that a node that has rows by itself hears that they are gone: it could go on with them otherwise ([`crate::island`]).
+    /// Checks that the sole holder of each truncated fragment is reachable. Otherwise it could keep serving the old
+    /// rows in minority mode ([`crate::island`]).
     async fn reach_emptied(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
         let tables = match command {
             CatalogCommand::Truncate { tables, .. } => tables.as_slice(),
@@ -122,7 +123,7 @@ impl SchemaChange<'_> {
     }
 }
 
-/// The tables whose rows must not be written while a command is not committed.
+/// Returns the tables that must not be written to until a command is committed.
 fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand) -> BTreeSet<RelationId> {
     let mut changed: BTreeSet<RelationId> = before
         .tables
@@ -130,7 +131,7 @@ fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand
         .filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)))
         .map(|(id, _)| *id)
         .collect();
-    // Who writes a child's row has locked its parent's, at the parent's first copy.
+    // Include child tables, because their writers lock parent rows on the parent's first replica.
     if matches!(
         command,
         CatalogCommand::PromoteCopy { .. }
@@ -144,10 +145,10 @@ fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand
         let children: Vec<RelationId> = next.tables.values().filter(refers).map(|t| t.id).collect();
         changed.extend(children);
     }
-    // Until all know of a consumer, nobody writes events.
+    // No events may be written until a new consumer is visible everywhere.
     let topics = next.topics.iter().filter(|(id, topic)| before.topics.get(id).is_some_and(|old| old != *topic));
     changed.extend(topics.map(|(id, _)| *id));
-    // Until all know of a foreign key, the parent's rows must not go.
+    // No parent rows may be deleted until a new foreign key is visible everywhere.
     let new: &[NewForeignKey] = match command {
         CatalogCommand::AlterTable { change: TableChange::AddForeignKey(key), .. } => std::slice::from_ref(key),
         CatalogCommand::CreateTable(table) | CatalogCommand::CreateTopic { table, .. } => &table.foreign_keys,
@@ -158,15 +159,17 @@ fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand
     changed
 }
 
-/// Makes sure that no node takes part that would write rows without their heirs.
+/// Checks that all nodes support repartitioning. An older node would not write to the target fragments.
 async fn check_all_know_heirs(node: &NodeContext) -> Result<()> {
     let Some(term) = &node.role.term else { return Ok(()) };
     let (others, question) = (term.others(), Question::Loads(Some(vec![])));
     let answers = join_all(others.iter().map(|who| term.ask::<Vec<meter::Reading>>(who.node, &question))).await;
     let is_old = |answer: &Result<_>| answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotSupported);
     match others.iter().zip(&answers).find(|(_, answer)| is_old(answer)) {
-        Some((who, _)) => Err(Error::unsupported(format!("node {} cannot split and merge fragments", who.node))
-            .hint("Upgrade all nodes first.")),
+        Some((who, _)) => {
+            Err(Error::unsupported(format!("node {} does not support splitting and merging fragments", who.node))
+                .hint("Upgrade all nodes first."))
+        }
         None => Ok(()),
     }
 }

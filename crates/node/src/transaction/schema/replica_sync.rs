@@ -11,7 +11,7 @@ use atoll_ports::cluster::TableLock;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::sync::Arc;
 
-/// Fragments whose copies are brought up to each other at a time.
+/// Number of fragments whose replicas are synchronized concurrently.
 const AT_ONCE: usize = 16;
 
 /// Makes the replicas of a leaderless table identical.
@@ -21,7 +21,7 @@ pub(crate) struct ReplicaSync<'a> {
 }
 
 impl ReplicaSync<'_> {
-    /// Has the copies of leaderless tables be the same before a command changes what they are. The tables are locked.
+    /// Synchronizes the replicas of the leaderless tables that a command changes. The tables must be locked.
     pub(super) async fn settle_for(&self, before: &Catalog, next: &Catalog, command: &CatalogCommand) -> Result<()> {
         let has_leaderless = |catalog: &Catalog| catalog.tables.values().any(|table| table.leaderless().is_some());
         if let Some(term) = self.node.role.term.as_ref().filter(|_| has_leaderless(next) && !has_leaderless(before)) {
@@ -33,14 +33,14 @@ impl ReplicaSync<'_> {
             before.tables.iter().filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)));
         for table in changed.map(|(_, table)| table).filter(|table| table.leaderless().is_some()) {
             match command {
-                // A copy that is cut off does no harm by going on as before.
+                // These changes are safe even if a partitioned replica continues with the old definition.
                 CatalogCommand::BeginMove { .. }
                 | CatalogCommand::CancelMove { .. }
                 | CatalogCommand::SetBehind { .. }
                 | CatalogCommand::LoseSite { .. }
                 | CatalogCommand::Rejoin { .. }
                 | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
-                // Rows of it are lost, or as good as that. No node could be removed otherwise.
+                // Some rows are effectively lost already. Without this exception, their node could never be removed.
                 CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_away) => {}
                 CatalogCommand::PromoteCopy { fragment, .. } => self.settle(table, Some(fragment)).await?,
                 _ => self.settle(table, None).await?,
@@ -49,10 +49,12 @@ impl ReplicaSync<'_> {
         Ok(())
     }
 
-    /// Locks a leaderless table against writers, and has its copies be the same: those of one fragment, or of all.
+    /// Locks a leaderless table against writers and synchronizes its replicas: those of the fragment `only`, or of all
+    /// fragments.
     ///
     /// # Errors
-    /// `SiteUnavailable`: one cannot be reached, or its node takes no part in the term, so that it may be taking writes.
+    /// `SiteUnavailable` if a replica is unreachable, or its node is not a member of the term and may therefore be
+    /// accepting writes.
     pub(crate) async fn settle(&self, table: &Table, only: Option<&str>) -> Result<()> {
         if table.leaderless().is_none() {
             return Ok(());
@@ -63,10 +65,10 @@ impl ReplicaSync<'_> {
         let fragments = table.fragments.iter().filter(|fragment| only.is_none_or(|name| fragment.name == name));
         let copies: Vec<(FragmentId, Vec<SiteId>)> = fragments.map(|f| (f.id, f.written().collect())).collect();
         let needs_all = |error: Error| {
-            let message = format!("this needs all copies of leaderless table \"{}\"", table.name);
+            let message = format!("this operation requires all replicas of leaderless table \"{}\"", table.name);
             Error::new(error.kind(), format!("{message}: {}", error.message()))
-                .detail("One that is cut off may be taking writes.")
-                .hint("Try again when it is back, or when the move is done. REMOVE NODE gives up a node for good.")
+                .detail("A partitioned replica may be accepting writes.")
+                .hint("Retry when the replica is reachable or the move has finished. Use REMOVE NODE to remove a node permanently.")
         };
         let mut sites: Vec<SiteId> = copies.iter().flat_map(|(_, sites)| sites).copied().collect();
         sites.sort_unstable();

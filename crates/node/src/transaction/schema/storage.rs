@@ -23,7 +23,7 @@ pub(crate) struct StorageChange<'a> {
 }
 
 impl StorageChange<'_> {
-    /// Lets the sites make room for new copies, and follow what has changed in the definitions of the others.
+    /// Creates the storage of new replicas, and applies definition changes to existing ones.
     pub(super) async fn define_copies(&self, before: &Definitions, next: &Arc<Catalog>) -> Result<()> {
         for (id, table) in &next.tables {
             let old = before.tables.get(id);
@@ -43,9 +43,12 @@ impl StorageChange<'_> {
                     if known.is_none() && self.node.catalog.is_being_purged(site, fragment.id) {
                         return Err(Error::new(
                             ErrorKind::NotInPrerequisiteState,
-                            format!("an earlier copy of fragment \"{}\" is still being removed there", fragment.name),
+                            format!(
+                                "an earlier replica of fragment \"{}\" is still being removed from the site",
+                                fragment.name
+                            ),
                         )
-                        .hint("Try again when older transactions have ended."));
+                        .hint("Retry after older transactions have ended."));
                     }
                     let replica = route::replica(table, at, site)?;
                     let defining =
@@ -57,7 +60,7 @@ impl StorageChange<'_> {
         Ok(())
     }
 
-    /// Lets the sites make room for the heirs that a catalog has and the one before it has not.
+    /// Creates the storage for target fragments that are new in `next`.
     pub(super) async fn define_heirs(&self, before: &Catalog, next: &Catalog) -> Result<()> {
         let is_new = |table: &&Arc<Table>| before.tables.get(&table.id).is_some_and(|old| old.heirs().is_empty());
         let mut copies = vec![];
@@ -70,7 +73,7 @@ impl StorageChange<'_> {
         Ok(())
     }
 
-    /// Builds the entries of indexes that are new on tables that are not.
+    /// Builds the new indexes of existing tables.
     pub(super) async fn fill_indexes(&self, before: &Definitions, next: &Arc<Catalog>) -> Result<()> {
         for (id, table) in &next.tables {
             let Some(old) = before.tables.get(id).filter(|old| !Arc::ptr_eq(old, table)) else { continue };
@@ -89,7 +92,8 @@ impl StorageChange<'_> {
         Ok(())
     }
 
-    /// Makes sure that no two fragments have the same values in a unique index that was just built (each is unique in itself).
+    /// Checks that no two fragments have the same value in a newly built unique index. Each fragment is already unique
+    /// on its own.
     async fn check_unique_over_fragments(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {
         let Some(definition) = table.index(index) else { return Ok(()) };
         let positions: Vec<usize> = definition.columns.iter().filter_map(|c| table.position(*c)).collect();
@@ -119,7 +123,8 @@ impl StorageChange<'_> {
         Ok(())
     }
 
-    /// Columns of all rows of a fragment as they are now, in an index's order or the key's, in chunks. The caller has locked the table exclusively.
+    /// Scans the given columns of a fragment's current rows, in the order of an index or of the primary key. The caller
+    /// must have locked the table exclusively.
     pub(crate) async fn stored_columns(
         &self,
         table: &Arc<Table>,
@@ -129,12 +134,12 @@ impl StorageChange<'_> {
     ) -> Result<Chunks> {
         let replica = route::first_replica(table, at)?;
         let branch = self.branches.branch_at(replica.site).await?;
-        // In `ReadCommitted`, look at what is committed now; the stricter levels refuse DDL on a newer catalog anyway.
+        // In `ReadCommitted`, take a new snapshot. The stricter levels reject DDL on a newer catalog anyway.
         branch.begin_statement();
         columns_of(&*branch, &replica, index, positions)
     }
 
-    /// A new fragment must not claim rows that the default fragment holds.
+    /// Checks that a new fragment does not cover rows that are stored in the default fragment.
     pub(super) async fn check_default_fragment(
         &self,
         before: &Definitions,
@@ -166,12 +171,13 @@ impl StorageChange<'_> {
     }
 }
 
-/// An error of a site that a definition cannot do without. Another node's says where that listens; who has written the statement knows sites.
+/// Adds the site's name to an error from an unavailable remote site. The original error has only the node's address,
+/// whereas the user refers to sites.
 fn missing(catalog: &Catalog, site: SiteId, error: Error) -> Error {
     match catalog.sites.get(&site) {
         Some(site) if error.kind() == ErrorKind::SiteUnavailable && site.node().is_some() => {
             Error::new(error.kind(), format!("site \"{}\" is unavailable: {}", site.name, error.message()))
-                .hint("A new table can do without it: WITH (sites = '…').")
+                .hint("A new table can avoid this site by using WITH (sites = '…').")
         }
         _ => error,
     }

@@ -1,6 +1,6 @@
-//! ALTER SITE: the options are tried before they are taken.
+//! ALTER SITE: tests new options before they are accepted.
 //!
-//! Invariant: a site's new options lead to a server that answers and that has the copies which the catalog places there.
+//! Invariant: a site's new options lead to a reachable server that has the replicas which the catalog places there.
 
 use crate::definitions::Definitions;
 use crate::route;
@@ -9,7 +9,7 @@ use atoll_model::{Catalog, Error, Result, Site as Definition};
 use atoll_ports::site::{BranchOptions, KeyRange, ScanRequest};
 use futures::TryStreamExt as _;
 
-/// Connects to sites whose options a command changes.
+/// Connects to the sites whose options a command changes.
 pub(super) async fn try_altered_sites(
     sites: &Sites,
     options: BranchOptions,
@@ -26,7 +26,7 @@ pub(super) async fn try_altered_sites(
 
 async fn try_site(sites: &Sites, options: BranchOptions, definition: &Definition, catalog: &Catalog) -> Result<()> {
     let site = sites.trial(definition)?;
-    // Connects also where there are no copies yet.
+    // This tests the connection even if the site has no replicas yet.
     site.in_doubt().await?;
     let branch = site.begin(BranchOptions { read_only: true, ..options }).await?;
     let any = ScanRequest {

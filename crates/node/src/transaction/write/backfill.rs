@@ -19,7 +19,7 @@ pub(crate) struct BackfillWriter<'a> {
 }
 
 impl BackfillWriter<'_> {
-    /// Brings rows of a copy that is being built to what they are at the serving copies, where the caller has just written them.
+    /// Writes row images to a replica under backfill. The caller must have just written them to the serving replicas.
     pub(super) async fn write_joining(
         &self,
         table: &Arc<Table>,
@@ -32,24 +32,26 @@ impl BackfillWriter<'_> {
         self.write_images(&replica, stale, images).await
     }
 
-    /// The same at a copy at which no commit that concerns these rows is half done.
+    /// Writes row images to a replica that has no partially applied commit affecting these rows.
     pub(super) async fn write_images(&self, replica: &Replica, stale: bool, images: &[Image]) -> Result<()> {
         let (table, branch) = (&replica.table, self.branches.branch_at(replica.site).await?);
         let keys: Vec<Vec<Value>> = images.iter().map(|image| image.key.clone()).collect();
         let there = self.lock_newest(replica, &*branch, &keys).await?;
         let changes = images.iter().zip(there).filter_map(|(image, row)| rows::change(row, image.row.clone()));
         self.apply_image(replica, &*branch, stale, changes.collect()).await.map_err(|error| match error.kind() {
-            // The serving copies have taken the row: here is one that this transaction's snapshot does not show.
+            // The serving replicas accepted the row, so the conflict is with a row that this transaction's snapshot
+            // does not show.
             ErrorKind::UniqueViolation => Error::new(
                 ErrorKind::SerializationFailure,
-                format!("a copy of table \"{}\" is being built, and has the row already", table.name),
+                format!("could not serialize access due to a concurrent backfill of table \"{}\"", table.name),
             )
-            .hint("Run the transaction again."),
+            .hint("Retry the transaction."),
             _ => error,
         })
     }
 
-    /// The newest rows of a copy that is being built, and their locks. The caller has these at the first serving copy.
+    /// Locks and returns the latest rows of a replica under backfill. The caller must hold their locks on the first
+    /// serving replica.
     pub(crate) async fn newest_there(
         &self,
         replica: &Replica,
@@ -70,7 +72,7 @@ impl BackfillWriter<'_> {
         let mut rows = Vec::with_capacity(keys.len());
         for (locked, key) in locked.into_iter().zip(keys) {
             rows.push(match locked.row {
-                // An old snapshot does not show rows that came after it.
+                // An older snapshot does not show rows that were inserted after it.
                 None if self.options.isolation != Isolation::ReadCommitted => {
                     branch.find_unique(replica, None, key, LockMode::Exclusive).await?
                 }
@@ -80,8 +82,10 @@ impl BackfillWriter<'_> {
         Ok(rows)
     }
 
-    /// Waits for commits that are half done between a copy that is being built and the first serving one. Who had a row's lock at one of them
-    /// before may have yet to commit at the other one, where its new rows cannot be seen, nor be waited for.
+    /// Waits for partially applied commits that span a replica under backfill and the first serving replica.
+    ///
+    /// The previous holder of a row lock on one of them may not have committed on the other yet, where its new rows are
+    /// invisible and cannot be waited for.
     pub(crate) async fn close_commits(&self, replica: &Replica) -> Result<()> {
         let at = replica.table.fragment_position(replica.fragment);
         let first = route::first_replica(&replica.table, at.unwrap_or_default())?;
@@ -93,7 +97,7 @@ impl BackfillWriter<'_> {
         self.node.coordinator.open(vec![serving, building], |_| async { Ok(()) }).await
     }
 
-    /// Applies changes at a copy that is being built.
+    /// Applies changes to a replica under backfill.
     pub(crate) async fn apply_image(
         &self,
         replica: &Replica,
@@ -111,8 +115,10 @@ impl BackfillWriter<'_> {
         branch.apply(replica, changes).await
     }
 
-    /// Rows of a copy that has missed some changes which have unique values that other rows are about to bring. As the serving copies have
-    /// these values in those rows, these have changed or gone there; if they are to stay, the builder brings them back as they are now.
+    /// Returns the rows of a stale replica whose unique values conflict with `changes`.
+    ///
+    /// The serving replicas accepted the changes, so these rows were updated or deleted there. If they still exist, the
+    /// backfill restores their current version.
     async fn outdated(&self, replica: &Replica, branch: &dyn Branch, changes: &[RowChange]) -> Result<Vec<Row>> {
         let table = &replica.table;
         let mut touched: Vec<Vec<Value>> = changes

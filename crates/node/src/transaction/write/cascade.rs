@@ -1,9 +1,12 @@
-//! Foreign keys seen from the parent: what happens to children when a row that they refer to goes, changes, or moves.
+//! The parent side of foreign keys: checks and referential actions when a referenced row is deleted, updated or moved.
 //!
-//! Whoever writes a child holds the parent's row (shared) to the end of its transaction, and whoever deletes or re-keys a parent holds it
-//! exclusively. So once the parent has been written, all children that can exist are committed or this transaction's own. They are looked
-//! for in both views, this transaction's and a fresh one (the statement's snapshot may be older than the newest child), and locked:
-//! the lock tells what each is now, and fails with 40001 where the isolation level demands it.
+//! A transaction that writes a child row holds a shared lock on the parent row until it ends. One that deletes the
+//! parent or changes its key holds an exclusive lock. Once the parent has been written, every child is therefore either
+//! committed or written by this transaction.
+//!
+//! Children are searched in both the transaction's snapshot and a new one, because the statement's snapshot may be
+//! older than the newest child. They are then locked. The lock returns each row's current version, and fails with 40001
+//! if the isolation level requires it.
 
 use super::{Effect, Placed, Writer};
 use crate::definitions::{Children, Definitions};
@@ -24,7 +27,7 @@ pub(super) struct Cascades<'a> {
 }
 
 impl Cascades<'_> {
-    /// Lets children follow what has happened to their parents' rows, or refuses.
+    /// Applies the referential actions for changes to parent rows, or fails if a changed row is still referenced.
     pub(super) async fn follow(
         &self,
         table: &Arc<Table>,
@@ -38,7 +41,7 @@ impl Cascades<'_> {
             let Some(child) = definitions.tables.get(child) else { continue };
             self.move_along(&mut search, table, child, &effects, depth).await?;
         }
-        // Cascades before refusals: what refuses now may go by another way.
+        // Run cascades before NO ACTION checks, because a cascade may remove the referencing rows.
         let mut refusals = vec![];
         for (child, at) in &children.references {
             let Some(child) = definitions.tables.get(child) else { continue };
@@ -81,7 +84,7 @@ impl Cascades<'_> {
         Ok(())
     }
 
-    /// Derived rows move with their parents' rows.
+    /// Moves derived rows together with their parent rows.
     async fn move_along(
         &self,
         search: &mut Search<'_>,
@@ -106,7 +109,7 @@ impl Cascades<'_> {
         if moved.is_empty() { Ok(()) } else { self.writer.write_cascaded(child, moved, depth + 1).await }
     }
 
-    #[allow(clippy::too_many_arguments, reason = "one step of `follow`, taken out for length")]
+    #[allow(clippy::too_many_arguments, reason = "one step of `apply_to_children`, extracted for length")]
     async fn cascade(
         &self,
         search: &mut Search<'_>,
@@ -151,7 +154,7 @@ impl Cascades<'_> {
         if changes.is_empty() { Ok(()) } else { self.writer.write_cascaded(child, changes, depth + 1).await }
     }
 
-    /// Whether another row of the parent has the lost values now (two rows that exchanged their keys, say).
+    /// Returns true if another parent row now has the removed values, for example because two rows swapped their keys.
     async fn has_again(
         &self,
         table: &Arc<Table>,
@@ -162,7 +165,8 @@ impl Cascades<'_> {
     ) -> Result<bool> {
         let order = ParentOrder::of(table, &key.parent_columns)?;
         let values: Vec<Value> = order.permutation.iter().map(|i| values[*i].clone()).collect();
-        // Children that lie with their parents would have to move along with another one elsewhere; the others do not care.
+        // Co-located children can only be satisfied by a parent in the same fragment. Other children accept any
+        // fragment.
         let fragments = if together {
             vec![effect.from]
         } else {
@@ -173,16 +177,16 @@ impl Cascades<'_> {
     }
 }
 
-/// The fragment to which a child's rows move along with their parent's row, if they do.
+/// Returns the fragment to which a child's rows must move with their parent row, if any.
 fn moved_to(table: &Table, child: &Table, effect: &Effect) -> Option<usize> {
     let Fragmentation::Derived { parent, parent_column, direct: false, .. } = child.fragmentation else { return None };
     let at = table.position(parent_column).filter(|_| parent == table.id)?;
-    // With another value, the foreign key that comes with derivation decides.
+    // If the value changes, the foreign key implied by the derivation determines the action.
     let keeps_value = effect.old[at].matches(&effect.new.as_ref()?[at]);
     effect.to.filter(|to| keeps_value && *to != effect.from)
 }
 
-/// The values by which children referred to a row and no longer can.
+/// Returns the referenced values that a change removes from a parent row.
 fn lost_values(table: &Table, key: &ForeignKey, effect: &Effect) -> Option<Vec<Value>> {
     let positions: Vec<usize> = key.parent_columns.iter().filter_map(|c| table.position(*c)).collect();
     let kept = |new: &Row| positions.iter().all(|p| effect.old[*p].matches(&new[*p]));
@@ -192,19 +196,19 @@ fn lost_values(table: &Table, key: &ForeignKey, effect: &Effect) -> Option<Vec<V
     Some(positions.iter().map(|p| effect.old[*p].clone()).collect())
 }
 
-/// Children to look for: by which columns, and in which of their fragments.
+/// The columns and fragments in which to search for child rows.
 struct Sought<'a> {
     child: &'a Arc<Table>,
     columns: &'a [ColumnId],
     fragments: Range<usize>,
-    /// They lie where the parent's row lies.
+    /// True if the children are co-located with the parent row.
     together: bool,
 }
 
-/// Looks for children's rows.
+/// Finds and locks child rows.
 struct Search<'a> {
     writer: &'a Writer<'a>,
-    /// Where the parent's rows are.
+    /// The participants that store the parent table.
     parents: Vec<ParticipantId>,
 }
 
@@ -215,7 +219,8 @@ impl<'a> Search<'a> {
         Ok(Search { writer, parents: places.into_iter().collect() })
     }
 
-    /// The children with these values, locked, with the fragments where they are. `at` is where the parent's row was.
+    /// Returns and locks the child rows with the given values, each with its fragment. `at` is the parent row's former
+    /// fragment.
     async fn rows(
         &mut self,
         parent: &Arc<Table>,
@@ -225,7 +230,7 @@ impl<'a> Search<'a> {
         mode: LockMode,
     ) -> Result<Vec<(usize, Row)>> {
         let positions: Vec<usize> = columns.iter().filter_map(|c| child.position(*c)).collect();
-        // Where a child's writer has locked the parent's row. That row may have moved since.
+        // Determine where a child's writer may have locked the parent row, which may have moved since.
         let held = if together {
             vec![self.writer.node.sites.participant(route::first_replica(parent, at)?.site)?]
         } else {
@@ -236,7 +241,7 @@ impl<'a> Search<'a> {
             let replica = route::first_replica(child, at)?;
             let own = self.writer.branches.branch_at(replica.site).await?;
             let mut keys = constraints::keys(&*own, &replica, &positions, columns, values).await?;
-            // Given back before anything is waited for: it has a connection of its own.
+            // Release this branch before waiting for any lock, because it uses its own connection.
             let fresh = self.fresh(&held, &replica).await?;
             for key in constraints::keys(&*fresh, &replica, &positions, columns, values).await? {
                 if !keys.contains(&key) {
@@ -254,8 +259,8 @@ impl<'a> Search<'a> {
         Ok(found)
     }
 
-    /// A view of what is committed now. Who has given the parent's row back at its participant may have yet to commit at this one, where
-    /// the child is: that is waited for.
+    /// Opens a branch that sees the latest commits. First waits for transactions that have released the parent row at
+    /// its participant but not yet committed at the child's.
     async fn fresh(&self, held: &[ParticipantId], replica: &Replica) -> Result<Arc<dyn Branch>> {
         let site = self.writer.node.sites.get(replica.site)?.site;
         let participant = site.participant();
@@ -265,7 +270,7 @@ impl<'a> Search<'a> {
             self.writer.node.coordinator.open(both, |_| async { Ok(()) }).await?;
         }
         let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*self.writer.options };
-        // Taken anew for each look: a lock may have been waited for since the last one.
+        // Open a new branch for each search, because a lock wait may have occurred since the last one.
         site.begin(options).await
     }
 }

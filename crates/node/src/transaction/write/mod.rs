@@ -34,22 +34,23 @@ use repartition::{TargetWriter, inheritance};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Cascades within cascades, before a chain of foreign keys is taken for a mistake.
+/// Maximum nesting depth of foreign key cascades.
 const MAX_DEPTH: usize = 200;
 
-/// So many rows are written to all fragments at once: time counts for more than an early end of a deadlock.
+/// Number of rows from which all fragments are written concurrently. At this size, throughput matters more than
+/// avoiding deadlocks through ordering.
 const BULK: usize = 1000;
 
-/// A change and the fragments that it concerns.
+/// A row change and the fragments that it affects.
 pub(super) struct Placed {
     pub(super) change: RowChange,
-    /// Where the old row is.
+    /// The fragment of the old row.
     pub(super) from: Option<usize>,
-    /// Where the new row goes.
+    /// The fragment of the new row.
     pub(super) to: Option<usize>,
 }
 
-/// A row that others may refer to, and what became of it.
+/// A change to a row that other rows may reference.
 pub(super) struct Effect {
     pub(super) old: Row,
     pub(super) new: Option<Row>,
@@ -78,7 +79,7 @@ pub(super) struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Writes rows that the caller has checked and, where they exist, locked.
+    /// Writes rows. The caller must have validated them and locked those that exist.
     pub(super) async fn write_rows(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
         self.check_writes(table)?;
         if changes.iter().any(|change| matches!(change, RowChange::Update { .. })) {
@@ -107,7 +108,8 @@ impl Writer<'_> {
         self.write_placed(table, placed, 0).await
     }
 
-    /// Changes a row in one request, if it has one copy, that copy's site can do so, and nothing else follows from the change.
+    /// Updates a row with a single request to its site. Returns `None` unless the row has one replica, the site
+    /// supports this, and the update needs no further checks.
     pub(super) async fn update_at_site(
         &self,
         fragment: &FragmentRef,
@@ -147,17 +149,17 @@ impl Writer<'_> {
         ))
     }
 
-    /// What a consumer has worked on stays what it was.
+    /// Rejects updates of a topic's events, which consumers may already have processed.
     fn check_updates(&self, table: &Table) -> Result<()> {
         if !self.catalog.definitions().topics.contains_key(&table.id) {
             return Ok(());
         }
         Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change events of topic \"{}\"", table.name))
-            .hint("INSERT new ones; DELETE removes events.")
+            .hint("Insert new events instead. Use DELETE to remove events.")
             .table(&table.name))
     }
 
-    /// As [`Txn::write_placed`], from within it.
+    /// Like [`Txn::write_placed`], for recursive calls from a cascade.
     pub(super) fn write_cascaded<'a>(
         &'a self,
         table: &'a Arc<Table>,
@@ -166,7 +168,7 @@ impl Writer<'_> {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             if depth > MAX_DEPTH {
-                return Err(Error::new(ErrorKind::ProgramLimit, "foreign keys cascade too deep"));
+                return Err(Error::new(ErrorKind::ProgramLimit, "foreign key cascade is nested too deeply"));
             }
             self.locks.hold(table.id, TableLock::Write).await?;
             self.catalog.check_current(table)?;
@@ -201,7 +203,8 @@ impl Writer<'_> {
         let inheritance = inheritance(table, &placed)?;
         self.apply_placed(table, placed).await?;
         self.constraints.check_unique(&checks).await?;
-        // Only now: the heir of two fragments cannot take a value that both have.
+        // Write the targets only after the uniqueness check, because the target of a merge cannot hold a duplicate from
+        // two sources.
         if let Some(changes) = inheritance {
             Box::pin(self.targets.write_heirs(table, changes)).await?;
         }
@@ -217,7 +220,7 @@ impl Writer<'_> {
         if replaces { self.catalog.check_children(table, &definitions) } else { Ok(()) }
     }
 
-    /// Lets new events wait for the consumers of their topic, which lie with them.
+    /// Adds new events to the queue tables of their topic's consumers, which are co-located with the events.
     async fn tell_consumers(
         &self,
         topic: &Table,
@@ -228,7 +231,7 @@ impl Writer<'_> {
     ) -> Result<()> {
         {
             let mut known = self.parent_cache.lock();
-            // Their rows are this transaction's own.
+            // The transaction has just inserted these rows, so it already holds their locks.
             events.iter().for_each(|(at, id)| known.put(topic.id, None, &[id], *at));
         }
         self.has_events.store(true, Ordering::Relaxed);
@@ -243,7 +246,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Hands changes to the copies, fragment by fragment: first what goes, then what comes.
+    /// Applies changes to the replicas by fragment: first all deletions, then the other changes.
     async fn apply_placed(&self, table: &Arc<Table>, mut placed: Vec<Placed>) -> Result<()> {
         if let [Placed { from, to, .. }] = placed.as_slice()
             && (from.is_none() || to.is_none() || from == to)
@@ -264,7 +267,7 @@ impl Writer<'_> {
                 }
                 (change @ RowChange::Delete(_), Some(at), _) => gone[at].push(change),
                 (change, _, Some(at)) => come[at].push(change),
-                _ => return Err(Error::internal("a change without a fragment")),
+                _ => return Err(Error::internal("row change has no fragment")),
             }
         }
         self.apply_in_order(table, gone).await?;
@@ -272,11 +275,12 @@ impl Writer<'_> {
             return self.apply_in_order(table, come).await;
         }
         let side_by_side = parts(come).map(|(at, changes)| self.apply_at(table, at, changes));
-        // Each to its end, also when another fails: none is left half done.
+        // Run all lookups to completion even if one fails, so that none is cancelled midway.
         join_all(side_by_side).await.into_iter().collect()
     }
 
-    /// Fragment by fragment, so that two transactions that want the same values meet at the first of them.
+    /// Applies batches in fragment order, so that two transactions with the same values conflict on the first fragment
+    /// instead of deadlocking.
     async fn apply_in_order(&self, table: &Arc<Table>, batches: Vec<Vec<RowChange>>) -> Result<()> {
         for (at, changes) in parts(batches) {
             self.apply_at(table, at, changes).await?;
@@ -284,7 +288,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Applies changes at every copy of a fragment.
+    /// Applies changes to every replica of a fragment.
     async fn apply_at(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
         self.node.meters.count_changes(table, at, &changes);
         if table.leaderless().is_some() {
@@ -292,7 +296,7 @@ impl Writer<'_> {
         }
         let Route { writes, images: joining, .. } = route::of_fragment(table, at)?;
         let Some((last, others)) = writes.split_last() else {
-            return Err(Error::internal(format!("a fragment of table \"{}\" has no copy", table.name)));
+            return Err(Error::internal(format!("a fragment of table \"{}\" has no replica", table.name)));
         };
         self.usage.changes(&table.fragments[at]);
         let images = (!joining.is_empty()).then(|| changes.clone());
@@ -316,8 +320,8 @@ impl Writer<'_> {
     }
 }
 
-/// Whether more follows from another value of a column than that it is there: it is part of what places rows, of what is unique, or of
-/// what refers to other rows; or it has to be checked.
+/// Returns true if updating a column needs further work, because it determines placement or is subject to a unique,
+/// foreign key, NOT NULL or CHECK constraint.
 fn concerns_others(table: &Table, position: usize) -> bool {
     let column = &table.columns[position];
     let unique = table.indexes.iter().filter(|i| i.unique).any(|i| i.columns.contains(&column.id));
@@ -326,7 +330,7 @@ fn concerns_others(table: &Table, position: usize) -> bool {
     unique || refers || places || column.not_null || !table.checks.is_empty()
 }
 
-/// The keys of new rows, which are one column each, and the fragments to which the rows go.
+/// Returns the fragment and the single-column key of each inserted row.
 fn new_keys(table: &Table, placed: &[Placed]) -> Vec<(usize, Value)> {
     let new = placed.iter().filter_map(|p| match (&p.change, p.to) {
         (RowChange::Insert(row), Some(at)) => Some((at, table.key_of(row).pop()?)),
@@ -335,7 +339,7 @@ fn new_keys(table: &Table, placed: &[Placed]) -> Vec<(usize, Value)> {
     new.collect()
 }
 
-/// The fragments that have changes.
+/// Returns the non-empty batches with their fragment positions.
 fn parts(batches: Vec<Vec<RowChange>>) -> impl Iterator<Item = (usize, Vec<RowChange>)> {
     batches.into_iter().enumerate().filter(|(_, changes)| !changes.is_empty())
 }

@@ -1,12 +1,13 @@
-//! Events for a topic at a broker. A transaction keeps them, so that savepoints undo them, until whoever commits it takes them to send them.
+//! Buffers events for a topic on an external broker. The transaction holds them, so that savepoints can undo them,
+//! until the committing caller takes and sends them.
 //!
-//! Invariant: they are of one topic, and no transaction commits that still has some.
+//! Invariant: all events belong to one topic, and a transaction cannot commit while it still holds any.
 
 use atoll_model::{Error, ErrorKind, Result, Row, Table, Value};
 use atoll_ports::site::RowChange;
 use std::sync::Arc;
 
-/// Bytes of memory that they may take.
+/// Maximum memory for buffered events, in bytes.
 const BYTES: usize = 256 << 20;
 
 #[derive(Default)]
@@ -23,11 +24,13 @@ fn size(event: &Row) -> usize {
 impl Outgoing {
     pub(crate) fn add(&mut self, topic: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
         for change in changes {
-            let RowChange::Insert(event) = change else { return Err(Error::internal("a broker's event is changed")) };
+            let RowChange::Insert(event) = change else {
+                return Err(Error::internal("events for a broker can only be inserted"));
+            };
             if self.events.is_empty() {
                 self.topic = Some(topic.clone());
             } else if self.topic.as_ref().is_some_and(|other| other.id != topic.id) {
-                return Err(Error::unsupported("a transaction cannot send events to two topics at brokers"));
+                return Err(Error::unsupported("a transaction cannot send events to more than one broker topic"));
             }
             if self.bytes > BYTES {
                 let message = format!("transaction exceeds the limit of {} MB of events for a broker", BYTES >> 20);
@@ -39,7 +42,7 @@ impl Outgoing {
         Ok(())
     }
 
-    /// How many there are.
+    /// Returns the number of buffered events, for use as a savepoint.
     pub(crate) fn mark(&self) -> usize {
         self.events.len()
     }

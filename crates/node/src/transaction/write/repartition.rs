@@ -14,10 +14,10 @@ use atoll_ports::site::{Replica, RowChange};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Changes of the heirs, by their positions.
+/// The changes to each target fragment, by position.
 pub(crate) type Inheritance = Vec<Vec<RowChange>>;
 
-/// What changes of a table mean to its heirs; `None`: nothing.
+/// Translates a table's changes to changes of its target fragments. Returns `None` if there are none.
 pub(super) fn inheritance(table: &Table, placed: &[Placed]) -> Result<Option<Inheritance>> {
     if table.heirs().is_empty() {
         return Ok(None);
@@ -44,12 +44,9 @@ pub(crate) fn heir_of(table: &Table, row: &[Value]) -> Result<usize> {
 }
 
 pub(crate) fn misplaced(table: &Table) -> Error {
-    Error::new(
-        ErrorKind::DataCorrupted,
-        format!("a row of table \"{}\" lies in a fragment that is not its own", table.name),
-    )
-    .hint("VERIFY shows it.")
-    .table(&table.name)
+    Error::new(ErrorKind::DataCorrupted, format!("a row of table \"{}\" is stored in the wrong fragment", table.name))
+        .hint("Run VERIFY to find it.")
+        .table(&table.name)
 }
 
 pub(crate) fn copies_of<'a>(table: &'a Arc<Table>, heir: &'a Fragment) -> impl Iterator<Item = Replica> + 'a {
@@ -64,7 +61,7 @@ pub(crate) struct TargetWriter<'a> {
 }
 
 impl TargetWriter<'_> {
-    /// Brings rows of heirs to what they are at the sources, where the caller has their locks.
+    /// Applies changes to the target fragments. The caller must hold the row locks on the sources.
     pub(crate) async fn write_heirs(&self, table: &Arc<Table>, changes: Inheritance) -> Result<()> {
         let written: Vec<_> = table.heirs().iter().zip(changes).filter(|(_, changes)| !changes.is_empty()).collect();
         let mut sites: Vec<SiteId> = written.iter().flat_map(|(heir, _)| heir.replicas.clone()).collect();
@@ -74,7 +71,7 @@ impl TargetWriter<'_> {
         let places =
             sites.into_iter().map(|site| self.node.sites.participant(site)).collect::<Result<BTreeSet<_>>>()?;
         if places.len() > 1 {
-            // Who had a row's lock before may have yet to commit at the heir.
+            // The previous holder of a row lock may not have committed on the target yet.
             self.node.coordinator.open(places.into_iter().collect(), |_| async { Ok(()) }).await?;
         }
         for (heir, changes) in written {

@@ -1,7 +1,8 @@
-//! Lost and restored disks, before and after splits: three replicators with a store each, over an in-memory network.
+//! Lost and restored disks, before and after splits. Uses three replicators with one store each, over an in-memory
+//! network.
 //!
 //! Invariant: while a good replica exists, no row is lost, and a replica that is marked stale returns all rows or an
-//! error. Without the mark, the other replicas notice the loss before a split or a merge can use the replica.
+//! error. If it is not marked, the other replicas detect the loss before a split or merge can use it.
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::transport::memory::Network;
@@ -23,7 +24,7 @@ use std::time::{Duration, Instant};
 const NODES: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The keys and values of a node's site. An empty one is a blank disk.
+/// The keys and values of a node's site. An empty backup represents a blank disk.
 type Backup = Vec<(Vec<u8>, Vec<u8>)>;
 
 struct Node {
@@ -36,7 +37,7 @@ struct Cluster {
     catalog: Arc<Catalog>,
     sites: Vec<SiteId>,
     nodes: Vec<Node>,
-    /// The table should have the keys below this.
+    /// The table should contain all keys below this number.
     rows: i64,
     directories: Vec<tempfile::TempDir>,
 }
@@ -49,7 +50,7 @@ fn row(key: i64) -> Row {
     vec![Value::Int8(key), Value::Int8(-key)]
 }
 
-/// Table `t (k, v)` with two fragments, each at all nodes.
+/// Returns a catalog with table `t (k, v)`, whose two fragments are replicated to all nodes.
 fn catalog() -> Result<Catalog> {
     let mut catalog = Catalog::initial();
     let sites: Vec<String> = (0..NODES).map(|at| format!("node{}", node_id(at))).collect();
@@ -130,7 +131,8 @@ impl Cluster {
         self.network.kill(&node_id(at).to_string());
     }
 
-    /// Starts a stopped node from a backup. `is_marked`: the cluster has noticed that, and marks its replicas stale.
+    /// Starts a stopped node from a backup. If `is_marked` is true, its replicas are marked stale, as when the cluster
+    /// detects the restore.
     async fn restore(&mut self, at: usize, backup: &Backup, is_marked: bool) -> Result<()> {
         let node = self.launch(at, backup, is_marked).await?;
         self.nodes[at] = node;
@@ -150,7 +152,7 @@ impl Cluster {
 
     fn replica_of_key(&self, at: usize, key: i64) -> Replica {
         let table = table_of(&self.catalog);
-        let position = table.place_key(&[&Value::Int8(key)]).expect("hash fragments take every key");
+        let position = table.place_key(&[&Value::Int8(key)]).expect("hash fragments cover every key");
         self.replica(at, &table, table.fragments[position].id)
     }
 
@@ -179,7 +181,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until all replicas count as identical, as every change of the table's definition does first.
+    /// Waits until all replicas have converged, as every change of the table's definition does first.
     async fn settle(&self, at: usize) -> Result<()> {
         let table = table_of(&self.catalog);
         for fragment in &table.fragments {
@@ -254,7 +256,7 @@ async fn lose_a_disk(seed: u64) -> Result<()> {
     cluster.insert((victim + 1) % NODES, rng.random_range(0..5)).await?;
     cluster.restore(victim, &backup, is_marked).await?;
     if is_marked && let Ok(rows) = cluster.rows_at(victim).await {
-        assert_eq!(rows.len() as i64, cluster.rows, "{context}: a stale replica has served");
+        assert_eq!(rows.len() as i64, cluster.rows, "{context}: a stale replica served a read");
     }
     if heirs.is_empty() {
         heirs = cluster.split(victim).await?;
@@ -312,7 +314,7 @@ async fn a_replica_from_before_a_change_of_the_definition_is_rebuilt() -> Result
         }
         cluster.publish(next);
     }
-    // First from a good replica, then by accepting the loss.
+    // Rebuild first from a good replica, then by accepting the loss.
     for lost in [2..NODES, 0..NODES] {
         lost.clone().for_each(|at| cluster.stop(at));
         for at in lost {

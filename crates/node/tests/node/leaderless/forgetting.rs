@@ -1,5 +1,5 @@
-//! What seeded schedules do not reach, which have one step at a time, one clock and a store that stays open: tombstones that go beside a writer,
-//! before a restart, or before their time.
+//! Tombstone purging in cases that the seeded simulation cannot reach: concurrent with a writer, before a restart, and
+//! with clock skew.
 
 use super::world::table;
 use atoll_adapters::site::embedded::EmbeddedEngine;
@@ -14,7 +14,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 
-/// Two copies in one store.
+/// Two replicas in one store.
 struct Copies {
     engine: Arc<EmbeddedEngine>,
     here: Replica,
@@ -44,13 +44,13 @@ impl Copies {
         branch.commit().await.map(drop)
     }
 
-    /// Lets go of all tombstones that are here now.
+    /// Returns a request to purge all current tombstones of `here`.
     fn all_tombstones(&self) -> Result<Forget> {
         let (standing, now) = self.engine.standing(&self.here)?;
         Ok(Forget { deletions: Some((now, standing.clock)), ..Forget::default() })
     }
 
-    /// What one copy lacks of the other now, to arrive at any time.
+    /// Captures the changes that `to` lacks from `from`, for delivery at any later time.
     fn send(&self, from: &Replica, to: &Replica) -> Result<(Head, Piece)> {
         let transfer = self.engine.send(from, &Asked::Since(self.engine.standing(to)?.0.clock))?;
         let (head, pieces) = transfer.ok_or_else(|| Error::internal("no transfer"))?;
@@ -65,7 +65,7 @@ impl Copies {
 
 #[tokio::test]
 async fn a_tombstone_stays_that_was_made_anew_after_it_was_seen() -> Result<()> {
-    // More than go in one commit.
+    // More tombstones than one commit purges.
     const ROWS: i64 = 10_000;
     let directory = directory()?;
     let copies = Copies::open(directory.path())?;
@@ -75,7 +75,7 @@ async fn a_tombstone_stays_that_was_made_anew_after_it_was_seen() -> Result<()> 
     }
     let forget = copies.all_tombstones()?;
     let mut forgetting = pin!(copies.engine.forget(here, &forget));
-    assert!(forgetting.as_mut().now_or_never().is_none(), "it waits for a commit");
+    assert!(forgetting.as_mut().now_or_never().is_none(), "the purge waits for a commit");
     for change in changes {
         copies.write(here, ROWS - 1..ROWS, change).await?;
     }

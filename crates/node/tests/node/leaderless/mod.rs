@@ -1,10 +1,15 @@
-//! Copies of a leaderless table in a real store, driven by the protocol's decisions through seeded schedules: what they hear comes late, twice or never; transfers are
-//! cut into single rows, held up and broken off; disks are lost; requests are tried again elsewhere.
+//! Seeded simulation of leaderless replicas in a real store, driven by the protocol's decisions. Messages are delayed,
+//! duplicated or dropped. Transfers are split into single rows, delayed and interrupted. Disks are lost, and requests
+//! are retried on other replicas.
 //!
-//! At every step a copy knows all writes that its clock covers, and none beyond its horizon. In the end all copies are equal and have forgotten all tombstones; each value is shown, or was
-//! overwritten by a write that knew it, or is listed as lost; none is shown that such a write has overwritten; counters are exact.
+//! At every step, a replica has all writes that its clock covers and none beyond its horizon. At the end:
 //!
-//! `ATOLL_LEADERLESS_SEEDS` says how many schedules are tried.
+//! - All replicas are equal and have purged all tombstones.
+//! - Each value is visible, was overwritten by a write that had seen it, or is listed as a lost update.
+//! - No value is visible that such a write has overwritten.
+//! - Counters are exact.
+//!
+//! `ATOLL_LEADERLESS_SEEDS` sets the number of schedules.
 
 mod disks;
 mod forgetting;
@@ -35,11 +40,11 @@ async fn copies_converge_and_lose_nothing_in_silence() -> Result<(), String> {
         let counts = [counts.losses, counts.forgotten, counts.wiped, counts.done_twice, counts.stood_in];
         total.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
     }
-    assert!(total.iter().all(|count| *count > 0), "some of it has never happened: {total:?}");
+    assert!(total.iter().all(|count| *count > 0), "some scenario never occurred: {total:?}");
     Ok(())
 }
 
-/// The checks are worth nothing if they cannot fail.
+/// Verifies that the checks can fail.
 #[tokio::test]
 async fn planted_defects_are_found() {
     use Defect::{AgedTombstones, EarlyClock, Gap, LateTransfers, NoRequestIds, UnnoticedLoss};
@@ -52,6 +57,6 @@ async fn planted_defects_are_found() {
             }
         }
         println!("{defect:?}: {found:?}");
-        assert!(found.is_some_and(|found| found.contains(world::BROKEN)), "{defect:?} is not found");
+        assert!(found.is_some_and(|found| found.contains(world::BROKEN)), "{defect:?} was not detected");
     }
 }

@@ -1,4 +1,4 @@
-//! Three copies and a stand-in, a schedule, and a record of which writes each of them knows.
+//! The simulation: three replicas and a stand-in, a random schedule, and a model of the writes that each has seen.
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_model::leaderless::{Asked, Forget, Head, Item, Kind, Piece, REQUEST_CONSTRAINT, Role, Standing};
@@ -16,28 +16,28 @@ use rand::{Rng as _, SeedableRng as _};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// What the message of each check begins with.
+/// Prefix of the message of every failed check.
 pub(super) const BROKEN: &str = "broken:";
 
 const COPIES: usize = 3;
 const STAND_IN: usize = COPIES;
 
-/// The row with the key 0 is never deleted, and counts requests.
+/// Number of keys. The row with key 0 is never deleted and counts requests.
 const KEYS: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Defect {
     None,
-    /// A piece is lost, and the next one taken.
+    /// A piece of a transfer is skipped.
     Gap,
-    /// The clock is raised with the first piece.
+    /// The clock advances after the first piece of a transfer.
     EarlyClock,
-    /// Tombstones go after a while, whoever has them.
+    /// Tombstones are purged by age, whether or not all replicas have them.
     AgedTombstones,
-    /// A transfer is taken whatever was forgotten since it was read.
+    /// A transfer is accepted even if tombstones were purged since it was read.
     LateTransfers,
     NoRequestIds,
-    /// A copy that has lost its disk goes on as if it were new.
+    /// A replica that has lost its disk continues as if it were new.
     UnnoticedLoss,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Counts {
     pub(super) stood_in: usize,
 }
 
-/// An acknowledged write. Its number is the value that it gave the row, and it added 1 to the counter.
+/// An acknowledged write. It set the row's value to its own index, and added 1 to the counter.
 struct Write {
     key: usize,
     site: usize,
@@ -63,7 +63,7 @@ struct Transfer {
     asked: Asked,
     head: Head,
     items: VecDeque<Item>,
-    /// The writes that the sender knew, and of which rows it showed none.
+    /// The writes that the sender had seen.
     knew: BTreeSet<usize>,
     hidden: Vec<usize>,
     is_begun: bool,
@@ -84,9 +84,9 @@ pub(super) struct World {
     engine: Arc<EmbeddedEngine>,
     table: Arc<Table>,
     copies: [Copy; COPIES + 1],
-    /// From, to, and what was said.
+    /// Progress reports in transit: sender, receiver and progress.
     in_flight: Vec<(usize, usize, Standing)>,
-    /// Transfers that were given up, and may still arrive, and for whom.
+    /// Abandoned transfers that may still arrive, each with its receiver.
     late: Vec<(usize, Transfer)>,
     cut_off: Option<usize>,
     writes: Vec<Write>,
@@ -107,7 +107,7 @@ fn check(holds: bool, what: impl FnOnce() -> String) -> Result<()> {
     if holds { Ok(()) } else { Err(Error::internal(format!("{BROKEN} {}", what()))) }
 }
 
-/// `(k, v)` with an index on `v`, and with `crdt` the counter `n`.
+/// Returns table `(k, v)` with an index on `v`, plus a counter column `n` for `crdt`.
 pub(super) fn table(conflict: Conflict) -> Result<Arc<Table>> {
     let column = |name: &str, merge| {
         let (name, missing) = (name.to_owned(), Value::Null);
@@ -127,7 +127,7 @@ pub(super) fn table(conflict: Conflict) -> Result<Arc<Table>> {
 
 impl World {
     pub(super) fn new(seed: u64, conflict: Conflict, defect: Defect) -> Result<World> {
-        // Thousands of commits, of which none has to outlive the test.
+        // Prefer a memory file system, because there are thousands of commits and none must be durable.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let directory = directory.map_err(|error| Error::internal(error.to_string()))?;
         let store = Store::open(directory.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
@@ -192,13 +192,13 @@ impl World {
         let (Standing { clock, horizon, .. }, knows) = (self.standing(at)?, &self.copies[at].knows);
         let is_beyond = |write: &Write| write.position > horizon.get(site(write.site));
         let shows_more = knows.iter().any(|number| is_beyond(&self.writes[*number]));
-        check(!shows_more, || format!("copy {at} has a write beyond its horizon"))?;
+        check(!shows_more, || format!("replica {at} has a write beyond its horizon"))?;
         let is_covered = |(_, write): &(usize, &Write)| write.position <= clock.get(site(write.site));
         let lacking = self.writes.iter().enumerate().filter(is_covered).find(|(number, _)| !knows.contains(number));
-        check(lacking.is_none(), || format!("the clock of copy {at} covers a write that it lacks"))
+        check(lacking.is_none(), || format!("the clock of replica {at} covers a write that it lacks"))
     }
 
-    /// Whether it was written.
+    /// Writes a row, and returns true if the write was applied.
     async fn write(&mut self, at: usize, key: usize, request: Option<&str>) -> Result<bool> {
         if self.copies[at].is_wiped {
             return Ok(false);
@@ -233,7 +233,7 @@ impl World {
         Ok(true)
     }
 
-    /// A client hears no answer, and tries again at the same copy and at another.
+    /// Simulates a client that gets no response and retries on the same replica and on another one.
     async fn request(&mut self, at: usize) -> Result<()> {
         let id = self.requests.to_string();
         if self.write(at, 0, Some(&id)).await? {
@@ -244,7 +244,7 @@ impl World {
         Ok(())
     }
 
-    /// A copy tells the others how far it is, and some of all that is on its way arrives, in any order.
+    /// Sends a replica's progress to the others, and delivers a random subset of the reports in transit.
     fn tell(&mut self, from: usize) -> Result<()> {
         let standing = self.standing(from)?;
         let reached: Vec<usize> = (0..=STAND_IN).filter(|to| *to != from && self.reaches(from, *to)).collect();
@@ -294,7 +294,8 @@ impl World {
             self.copies[source].transfer = None;
             return self.engine.void(&self.at(source)).await;
         }
-        // A copy that has lost its disk looks like a new one until it has heard of that; whoever is filled does not ask it, as it has none of its writes.
+        // A replica that has lost its disk looks new until it detects the loss. A replica under backfill does not pull
+        // from it, because it has none of its writes.
         if !place(source).is_whole(self.standing(source)?.role) && self.standing(source)?.role != Role::StandIn {
             return Ok(());
         }
@@ -316,7 +317,7 @@ impl World {
         Ok(())
     }
 
-    /// A copy takes the next piece of its transfer.
+    /// Applies the next piece of a replica's transfer.
     async fn take(&mut self, at: usize) -> Result<()> {
         let Some(mut transfer) = self.copies[at].transfer.take() else { return Ok(()) };
         if self.merge(at, &mut transfer).await? {
@@ -325,7 +326,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether there is more to come.
+    /// Merges one piece of a transfer. Returns true if more pieces follow.
     async fn merge(&mut self, at: usize, transfer: &mut Transfer) -> Result<bool> {
         let (replica, begins_anew) = (self.at(at), !matches!(transfer.asked, Asked::Since(_)));
         if begins_anew && !std::mem::replace(&mut transfer.is_begun, true) {
@@ -351,7 +352,8 @@ impl World {
             Err(error) if error.kind() == ErrorKind::SerializationFailure => return Ok(false),
             outcome => outcome?,
         }
-        // Of a row that is forgotten nothing comes, and a stand-in knows of what all have had without any row.
+        // Nothing is sent for a purged row, and a stand-in covers the writes that all replicas had without storing
+        // their rows.
         let is_told = |write: &Write| {
             let is_forgotten = transfer.hidden.contains(&write.key)
                 && (head.is_whole || write.position <= head.standing.floor.get(site(write.site)));
@@ -363,7 +365,7 @@ impl World {
         Ok(!is_last)
     }
 
-    /// The rest of a transfer that was given up long ago arrives.
+    /// Delivers the rest of a transfer that was abandoned long ago.
     async fn take_late(&mut self) -> Result<()> {
         if self.late.is_empty() {
             return Ok(());
@@ -385,7 +387,7 @@ impl World {
         if self.defect == Defect::AgedTombstones {
             forget = Forget { deletions: Some((now, own.floor.clone())), ..forget };
         }
-        // As after an hour: whoever has not asked for the log gets all rows.
+        // Occasionally trim the whole log, as its expiry would, so that lagging replicas need a full transfer.
         if self.rng.random_bool(0.03) {
             forget.log = own.clock;
         }
@@ -401,7 +403,8 @@ impl World {
         self.ask(STAND_IN, source, if own.role == Role::StandIn { Asked::Since(own.clock) } else { Asked::Log }).await
     }
 
-    /// A copy loses its disk, when that loses no write: those are known to be gone with it.
+    /// Wipes a replica's disk, but only if other replicas have all of its writes. Otherwise those writes would be lost
+    /// by design.
     async fn wipe(&mut self, at: usize) -> Result<()> {
         let own = self.standing(at)?.clock;
         for other in 0..COPIES {
@@ -416,7 +419,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets all come to rest, and checks what has become of it.
+    /// Heals the partition, lets the replicas converge, and checks the final state.
     pub(super) async fn heal(mut self) -> Result<Counts> {
         self.cut_off = None;
         for round in 0..12 {
@@ -437,20 +440,20 @@ impl World {
         let mut lost = BTreeSet::new();
         for at in 0..COPIES {
             let (own, first) = (self.standing(at)?, self.standing(0)?);
-            check(own.clock == first.clock && own.role != Role::Void, || format!("copy {at} has not caught up"))?;
-            check(self.engine.tombstones(&self.at(at))? == 0, || format!("copy {at} keeps tombstones"))?;
+            check(own.clock == first.clock && own.role != Role::Void, || format!("replica {at} has not caught up"))?;
+            check(self.engine.tombstones(&self.at(at))? == 0, || format!("replica {at} still has tombstones"))?;
             let mut rows = 0;
             for key in 0..KEYS {
                 let row = self.row(at, key).await?;
                 rows += usize::from(row.is_some());
-                check(row == self.row(0, key).await?, || format!("copies differ in row {key}"))?;
+                check(row == self.row(0, key).await?, || format!("replicas differ in row {key}"))?;
             }
-            check(self.indexed(at).await? == rows, || format!("the index of copy {at} differs from its rows"))?;
+            check(self.indexed(at).await? == rows, || format!("the index of replica {at} differs from its rows"))?;
             for loss in self.engine.losses(&self.at(at))? {
                 lost.extend(loss?.0.lost.and_then(|values| values.get("v")?.parse::<usize>().ok()));
             }
         }
-        check(self.standing(STAND_IN)?.role == Role::Untouched, || "the stand-in is still there".to_owned())?;
+        check(self.standing(STAND_IN)?.role == Role::Untouched, || "the stand-in was not discarded".to_owned())?;
         for key in 0..KEYS {
             self.check_row(key, self.row(0, key).await?.as_ref(), &lost)?;
         }
@@ -479,9 +482,11 @@ impl World {
         };
         for number in values() {
             let is_overwritten = is_known_to(&number, false);
-            check(!(is_overwritten && is_shown(number)), || format!("write {number} is back in row {key}"))?;
+            check(!(is_overwritten && is_shown(number)), || {
+                format!("overwritten write {number} reappeared in row {key}")
+            })?;
             let is_told = is_overwritten || is_shown(number) || lost.contains(&number);
-            check(is_told, || format!("write {number} to row {key} is lost in silence"))?;
+            check(is_told, || format!("write {number} to row {key} was lost without being reported"))?;
         }
         if self.conflict() != Some(Conflict::Crdt) {
             return Ok(());

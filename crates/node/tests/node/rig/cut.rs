@@ -1,5 +1,5 @@
-//! Sites whose calls can be cut off: the process that makes them "dies" before or after one of them and makes no other, or it waits there
-//! while something else dies.
+//! Fault injection for sites. The calling process either crashes before or after a chosen call and makes no further
+//! calls, or pauses there while something else crashes.
 
 use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value};
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Where the process is cut off: at the steps of ending transactions, which are counted.
+/// A fault injector that counts the steps of finishing transactions and stops the process at one of them.
 #[derive(Default)]
 pub struct Cut {
     state: Mutex<State>,
@@ -24,44 +24,44 @@ pub struct Cut {
 
 #[derive(Default)]
 struct State {
-    /// Steps to go; `None`: it is not to be cut off.
+    /// Number of steps until the fault, or `None` if none is armed.
     left: Option<usize>,
-    /// It waits at the first step that begins so instead.
+    /// If set, the process pauses at the first step whose name starts with this prefix.
     pause: Option<String>,
-    /// It does not die, but waits.
+    /// True if the process pauses instead of crashing.
     pauses: bool,
     dead: bool,
     steps: Vec<String>,
 }
 
 impl Cut {
-    /// Has the process die at a step from now on (the first is 0).
+    /// Makes the process crash at the given step from now, counting from 0.
     pub fn arm(&self, step: usize) {
         *self.state.lock() = State { left: Some(step), ..State::default() };
     }
 
-    /// Has the process wait at a step.
+    /// Makes the process pause at the given step.
     pub fn pause_at(&self, step: usize) {
         *self.state.lock() = State { left: Some(step), pauses: true, ..State::default() };
     }
 
-    /// Has the process wait at the first step that begins so.
+    /// Makes the process pause at the first step whose name starts with `name`.
     pub fn pause_before(&self, name: &str) {
         *self.state.lock() = State { pause: Some(name.to_owned()), pauses: true, ..State::default() };
     }
 
-    /// Lets it go on.
+    /// Resumes a paused process.
     pub fn go_on(&self) {
         *self.state.lock() = State { steps: self.steps(), ..State::default() };
         self.gone_on.notify_waiters();
     }
 
-    /// Waits until it has died, or waits.
+    /// Waits until the process has crashed or paused.
     pub async fn reached(&self) {
         self.reached.notified().await;
     }
 
-    /// The steps since it was armed.
+    /// Returns the steps since the fault was armed.
     pub fn steps(&self) -> Vec<String> {
         self.state.lock().steps.clone()
     }
@@ -89,7 +89,7 @@ impl Cut {
     }
 }
 
-/// A site that can be cut off.
+/// A site with fault injection.
 #[derive(Debug)]
 pub struct CutSite {
     pub site: Arc<dyn Site>,
@@ -98,7 +98,7 @@ pub struct CutSite {
 
 impl std::fmt::Debug for Cut {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Cut")
+        f.write_str("FaultInjector")
     }
 }
 

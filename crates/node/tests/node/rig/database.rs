@@ -1,4 +1,4 @@
-//! A database on a private server, of one engine or another.
+//! A database on a private PostgreSQL or MariaDB server.
 
 use super::TestResult;
 use super::maria::Maria;
@@ -7,7 +7,7 @@ use atoll_e2e::mariadb;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable as _;
 
-/// Whose server.
+/// The kind of server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Engine {
     Postgres,
@@ -19,7 +19,7 @@ enum Backend {
     Maria(Box<Maria>),
 }
 
-/// A database, with the server that it is at.
+/// A database and its server.
 pub struct Database {
     server: Backend,
     name: String,
@@ -30,7 +30,7 @@ fn told(error: Box<dyn std::error::Error>) -> Box<dyn std::error::Error + Send +
 }
 
 impl Database {
-    /// Starts a server and makes a database there.
+    /// Starts a server and creates a database on it.
     pub async fn start(engine: Engine) -> TestResult<Self> {
         match engine {
             Engine::Postgres => Self::postgres(&["max_prepared_transactions=50"]).await,
@@ -42,7 +42,7 @@ impl Database {
         }
     }
 
-    /// A PostgreSQL server with these settings.
+    /// Starts a PostgreSQL server with the given settings.
     pub async fn postgres(settings: &[&str]) -> TestResult<Self> {
         let server = Server::start_with(settings).await?;
         let name = server.database().await.map_err(told)?;
@@ -70,7 +70,7 @@ impl Database {
         }
     }
 
-    /// Atoll's prepared transactions.
+    /// Returns the number of Atoll's prepared transactions.
     pub async fn prepared(&self) -> TestResult<i64> {
         match &self.server {
             Backend::Postgres(server) => {
@@ -86,7 +86,7 @@ impl Database {
         }
     }
 
-    /// Runs statements there.
+    /// Runs SQL statements.
     pub async fn run(&self, sql: &str) -> TestResult {
         match &self.server {
             Backend::Postgres(server) => server.run(&self.name, sql).await.map_err(told),
@@ -94,7 +94,7 @@ impl Database {
         }
     }
 
-    /// The number that a query gives.
+    /// Runs a query that returns a single number.
     pub async fn number(&self, sql: &str) -> TestResult<i64> {
         match &self.server {
             Backend::Postgres(server) => server.number(&self.name, sql).await.map_err(told),
@@ -102,7 +102,7 @@ impl Database {
         }
     }
 
-    /// Prepares a transaction that is not this Atoll's, under a name.
+    /// Prepares a transaction that does not belong to this cluster.
     pub async fn prepare_foreign(&self, name: &str) -> TestResult {
         match &self.server {
             Backend::Postgres(server) => {
@@ -119,7 +119,7 @@ impl Database {
         }
     }
 
-    /// All prepared transactions, whosesoever.
+    /// Returns the number of all prepared transactions, including foreign ones.
     pub async fn all_prepared(&self) -> TestResult<i64> {
         match &self.server {
             Backend::Postgres(server) => {
@@ -129,7 +129,7 @@ impl Database {
         }
     }
 
-    /// Tables that hold copies, by what is committed.
+    /// Returns the number of committed tables that store replicas.
     pub async fn tables(&self) -> TestResult<i64> {
         let number = match &self.server {
             Backend::Postgres(server) => {
@@ -141,7 +141,7 @@ impl Database {
                 let sql = "SELECT COUNT(*) FROM information_schema.TABLES JOIN atoll_parts \
                            ON TABLE_NAME = CONCAT('f', fragment) AND part = '' WHERE TABLE_SCHEMA = DATABASE()";
                 match server.number(&self.name, sql).await {
-                    // Nothing was ever made there.
+                    // Atoll has not created anything in this database yet.
                     Err(e) if e.to_string().contains("doesn't exist") => Ok(0),
                     number => number,
                 }
@@ -150,7 +150,7 @@ impl Database {
         number.map_err(told)
     }
 
-    /// Whether a URL is of this kind of server.
+    /// Returns true if the URL refers to a MariaDB test server.
     pub fn is_maria(url: &str) -> bool {
         url.starts_with("mysql:") && url.contains(mariadb::USER)
     }

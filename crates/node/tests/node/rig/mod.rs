@@ -1,6 +1,7 @@
-//! A node over embedded sites and private servers of other engines, which can die and start again, and accounts to move money between.
+//! A test fixture: a node with embedded sites and private external servers, all of which can be crashed and restarted,
+//! and a table of accounts.
 
-#![allow(dead_code, unused_macros, unused_imports, reason = "each test file uses its part of it")]
+#![allow(dead_code, unused_macros, unused_imports, reason = "each test file uses only part of the fixture")]
 
 pub mod cut;
 pub mod database;
@@ -28,7 +29,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
-/// Runs tests over servers of these engines: each is a function that takes two.
+/// Instantiates each test for several pairs of engines. A test is a function that takes two engines.
 macro_rules! over_engines {
     ($($test:ident),* $(,)?) => {
         over_engines!(postgres: [Postgres, Postgres]; $($test),*);
@@ -51,7 +52,7 @@ pub(crate) use over_engines;
 
 pub type TestResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Money in each account at first.
+/// The initial balance of each account.
 pub const EACH: i32 = 1000;
 
 struct Factory {
@@ -66,7 +67,7 @@ impl Environment for Factory {
     }
 }
 
-/// One run of a node, on a runtime of its own, so that it can die with all that it does.
+/// One incarnation of a node, on its own runtime so that a crash stops all of its tasks.
 pub struct Run {
     pub node: Arc<Node>,
     pub cut: Arc<Cut>,
@@ -103,13 +104,13 @@ impl Run {
         self.runtime.spawn(what)
     }
 
-    /// Does to the store what a node does when the cluster finds it rolled back.
+    /// Marks the store's group members stale, as a node does when the cluster detects that it was rolled back.
     pub fn mark_group_members_stale(&self) -> TestResult {
         let engine = EmbeddedEngine::new(self.store.clone(), ParticipantId(0), 1 << 20)?;
         Ok(self.block_on(engine.mark_group_members_stale())?)
     }
 
-    /// Dies: whatever it was doing does not go on.
+    /// Simulates a crash by stopping all tasks.
     pub fn die(self) {
         let Run { node, store, runtime, .. } = self;
         drop((node, store));
@@ -121,7 +122,7 @@ fn runtime() -> std::io::Result<Runtime> {
     Builder::new_multi_thread().worker_threads(2).enable_all().build()
 }
 
-/// The database, with what it lies on.
+/// A node with its data directory and external servers.
 pub struct Rig {
     pub databases: Vec<Database>,
     pub control: Runtime,
@@ -131,7 +132,7 @@ pub struct Rig {
 }
 
 impl Rig {
-    /// Two servers, and sites `home` (embedded), `pa` and `pb`.
+    /// Starts two servers, and creates the sites `home` (embedded), `pa` and `pb`.
     pub fn of(engines: [Engine; 2]) -> TestResult<Self> {
         let control = runtime()?;
         let databases = control.block_on(async {
@@ -140,7 +141,7 @@ impl Rig {
         Self::over(control, databases)
     }
 
-    /// With PostgreSQL servers of these settings.
+    /// Starts two PostgreSQL servers with the given settings.
     pub fn with(a: &[&str], b: &[&str]) -> TestResult<Self> {
         let control = runtime()?;
         let databases = control
@@ -148,7 +149,7 @@ impl Rig {
         Self::over(control, databases)
     }
 
-    /// Without servers.
+    /// Creates a fixture without external servers.
     pub fn embedded() -> TestResult<Self> {
         Self::over(runtime()?, vec![])
     }
@@ -164,26 +165,26 @@ impl Rig {
         Ok(rig)
     }
 
-    /// A server dies.
+    /// Crashes an external server.
     pub fn crash(&mut self, at: usize) {
         self.databases[at].crash();
     }
 
-    /// It is started again.
+    /// Restarts a crashed external server.
     pub fn start_again(&mut self, at: usize) -> TestResult {
         let Rig { databases, control, .. } = self;
         Ok(control.block_on(databases[at].start_again())?)
     }
 
     pub fn run(&self) -> &Run {
-        self.run.as_ref().expect("a rig's node runs unless it is being started again")
+        self.run.as_ref().expect("the node is running except during a restart")
     }
 
     pub fn node(&self) -> &Arc<Node> {
         &self.run().node
     }
 
-    /// The process dies and is started again.
+    /// Crashes and restarts the node.
     pub fn restart(&mut self) -> TestResult {
         if let Some(run) = self.run.take() {
             run.die();
@@ -192,7 +193,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Another process, on a copy of the data directory as it is now.
+    /// Starts a second node on a copy of the current data directory.
     pub fn twin(&self) -> TestResult<(TempDir, Run)> {
         let dir = tempfile::tempdir()?;
         let copied =
@@ -212,7 +213,7 @@ impl Rig {
         })
     }
 
-    /// `accounts`, with a fragment at each site, and an account in each: 0 at home, 1 at pa, 2 at pb.
+    /// Creates table `accounts` with one fragment and one account per site: 0 on `home`, 1 on `pa` and 2 on `pb`.
     pub fn accounts(&self) -> TestResult {
         self.ddl(CatalogCommand::CreateTable(Box::new(accounts("accounts"))))?;
         for site in ["home", "pa", "pb"] {
@@ -228,7 +229,7 @@ impl Rig {
         })
     }
 
-    /// What is in each account, once the sites are there again.
+    /// Returns the balances, waiting for unavailable sites to recover.
     pub fn balances(&self) -> TestResult<Vec<i32>> {
         let deadline = Instant::now() + Duration::from_secs(10);
         loop {
@@ -245,13 +246,13 @@ impl Rig {
         }
     }
 
-    /// What is in each account now.
+    /// Returns the balances without waiting.
     pub fn balances_now(&self) -> TestResult<Vec<i32>> {
         let node = self.node().clone();
         Ok(self.run().block_on(async move { balances(&*node.begin(patient())).await })?)
     }
 
-    /// Prepared transactions at the servers.
+    /// Returns the number of prepared transactions on the servers.
     pub fn prepared(&self) -> TestResult<i64> {
         self.control.block_on(async {
             let mut all = 0;
@@ -311,7 +312,7 @@ pub fn patient() -> BranchOptions {
     BranchOptions { lock_timeout: Duration::from_secs(10), ..BranchOptions::default() }
 }
 
-/// Moves money between accounts, in the order of their numbers lest it deadlocks: `(account, difference)`.
+/// Applies `(account, difference)` pairs, in account order to avoid deadlocks.
 pub async fn transfer(txn: &dyn Transaction, moves: &[(i32, i32)]) -> atoll_model::Result<()> {
     let table = txn.catalog().table("accounts").expect("the table was created").clone();
     let mut moves = moves.to_vec();
@@ -320,7 +321,7 @@ pub async fn transfer(txn: &dyn Transaction, moves: &[(i32, i32)]) -> atoll_mode
         let at = txn.place(&table, &account(id, 0)).await?;
         let fragment = FragmentRef { table: table.clone(), at };
         let locked = txn.lock(&fragment, &[vec![int(id)]], LockMode::Exclusive, LockWait::Wait).await?;
-        let old = locked.into_iter().find_map(|l| l.row).expect("nobody deletes accounts");
+        let old = locked.into_iter().find_map(|l| l.row).expect("accounts are never deleted");
         let Value::Int4(n) = old[2] else { unreachable!("n is an int") };
         let new = account(id, n + difference);
         txn.write(&table, vec![RowChange::Update { old, new }]).await?;
@@ -328,7 +329,7 @@ pub async fn transfer(txn: &dyn Transaction, moves: &[(i32, i32)]) -> atoll_mode
     Ok(())
 }
 
-/// Reads all accounts as one statement.
+/// Reads all balances in one statement.
 pub async fn balances(txn: &dyn Transaction) -> atoll_model::Result<Vec<i32>> {
     txn.begin_statement().await?;
     let table = txn.catalog().table("accounts").expect("the table was created").clone();

@@ -1,6 +1,6 @@
-//! A node over embedded sites in a temporary directory, and DDL written shortly.
+//! A test fixture: a node with embedded sites in a temporary directory, and helpers for concise DDL.
 
-#![allow(dead_code, reason = "each test file uses its part of it")]
+#![allow(dead_code, reason = "each test file uses only some of the helpers")]
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_model::{
@@ -26,7 +26,7 @@ impl Environment for Factory {
     }
 }
 
-/// Opens the database in a directory.
+/// Opens a standalone node in `dir`.
 pub async fn open(dir: &Path) -> Result<(Arc<Store>, Arc<Node>)> {
     let options = StoreOptions { disk_reserve: 0, ..StoreOptions::default() };
     let store = Arc::new(Store::open(dir, options)?);
@@ -35,7 +35,7 @@ pub async fn open(dir: &Path) -> Result<(Arc<Store>, Arc<Node>)> {
     Ok((store, node))
 }
 
-/// A fresh database that is removed in the end.
+/// A new standalone node whose directory is removed on drop.
 pub struct World {
     pub dir: tempfile::TempDir,
     pub store: Arc<Store>,
@@ -95,7 +95,7 @@ impl World {
         txn.commit().await.map(|_| ())
     }
 
-    /// All rows, as `fragment: values`, in order.
+    /// Returns all rows in order, formatted as `fragment: values`.
     pub async fn rows(&self, table: &str) -> Result<Vec<String>> {
         let txn = self.node.begin(short());
         rows(&*txn, table).await
@@ -175,7 +175,7 @@ pub fn text(v: &str) -> Value {
     Value::Text(v.into())
 }
 
-/// Columns written as `id int key, name text unique, n int`.
+/// Builds a table from a column list such as `id int key, name text unique, n int`.
 pub fn table(name: &str, columns: &str) -> NewTable {
     let mut new = NewTable::new(name, vec![]);
     new.sites = vec!["s1".into(), "s2".into(), "s3".into()];
@@ -250,7 +250,7 @@ pub fn references(
     table
 }
 
-/// What a node by itself says about itself: it asks nobody, so that is there at once.
+/// Returns the result of a status query. A standalone node contacts no peers, so the future is ready immediately.
 pub fn known<T: Default>(said: impl Future<Output = T>) -> T {
     futures::FutureExt::now_or_never(said).unwrap_or_default()
 }

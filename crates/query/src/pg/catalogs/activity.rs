@@ -1,4 +1,4 @@
-//! Who is connected to this node, and what statements cost.
+//! Views of this node's sessions and statement statistics.
 
 use super::table::{Definition, Source, asked, b, maybe, o, t, table};
 use crate::pg::functions::definitions as def;
@@ -12,7 +12,7 @@ fn statements(source: &Source<'_>) -> Vec<StatementTotals> {
     source.session.map(|session| session.statements()).unwrap_or_default()
 }
 
-/// `pg_catalog`'s.
+/// Returns the activity views in `pg_catalog`.
 pub(super) fn tables() -> Vec<Definition> {
     vec![
         table(
@@ -87,7 +87,7 @@ pub(super) fn tables() -> Vec<Definition> {
     ]
 }
 
-/// `atoll`'s.
+/// Returns the activity views in the schema `atoll`.
 pub(super) fn own() -> Vec<Definition> {
     const STATEMENTS: &str = "user_name:t query:t calls:l failed:l rows:l total_ms:d mean_ms:d max_ms:d last_call:z \
                               p95_ms:d fragments:l sites:l advice:t";

@@ -1,4 +1,4 @@
-//! `atoll.*`: sites, fragments, replicas and what happens on them, by SELECT.
+//! The `atoll.*` views of sites, tables, fragments, replicas and their activity.
 
 use super::relations::size;
 use super::table::{Definition, b, maybe, o, t, table};

@@ -1,19 +1,19 @@
-//! Fragment bounds as the session's role may see them.
+//! Redacts fragment bounds according to the session's privileges.
 //!
 //! Invariant: a bound that may have been taken from a row (a split point or a salted key) is shown only to roles that
 //! can read those rows. Bounds that were declared with `PARTITION OF` are public, as in PostgreSQL, until the table's
-//! fragments first change: the catalog does not record which bounds were declared.
+//! fragments first change, because the catalog does not record which bounds were declared.
 
 use super::table::Source;
 use crate::pg::functions::definitions as def;
 use atoll_model::{FragmentBounds, Table};
 
-/// The text of a fragment's bounds, with a placeholder for each value that the role may not see.
+/// Formats a fragment's bounds, with a placeholder for each value that the role may not see.
 pub(super) fn text(source: &Source<'_>, table: &Table, bounds: &FragmentBounds) -> String {
     def::bounds(source.catalog, table, bounds, are_hidden(source, table, bounds))
 }
 
-/// Whether the values in a fragment's bounds are hidden from the role.
+/// Returns true if the values in a fragment's bounds are hidden from the role.
 pub(super) fn are_hidden(source: &Source<'_>, table: &Table, bounds: &FragmentBounds) -> bool {
     // A co-located table has copies of its root's bounds, including those of splits from before its creation.
     let root = source.catalog.tables.get(&table.id).map_or(table, |table| source.catalog.root_of(table).as_ref());

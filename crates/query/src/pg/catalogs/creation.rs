@@ -1,4 +1,4 @@
-//! The statements that would make a topic or a materialized view anew, at the sites where it lies now.
+//! Generates the DDL that recreates a topic or materialized view at its current sites.
 
 use super::bounds;
 use super::table::Source;
@@ -8,7 +8,7 @@ use atoll_model::{
     Table, Topic,
 };
 
-/// CREATE TOPIC, and its declared fragments.
+/// Returns CREATE TOPIC and the statements for the topic's declared fragments.
 pub(super) fn of_topic(source: &Source<'_>, table: &Table, topic: &Topic) -> String {
     let catalog = source.catalog;
     let own = table.columns.iter().filter(|c| !c.hidden && c.name != EVENT_ID && c.name != EVENT_AT);
@@ -38,7 +38,7 @@ pub(super) fn of_topic(source: &Source<'_>, table: &Table, topic: &Topic) -> Str
     format!("{head}{} TABLESPACE {}", clauses(key, &options), quote_ident(&broker.site))
 }
 
-/// CREATE MATERIALIZED VIEW, and its declared fragments.
+/// Returns CREATE MATERIALIZED VIEW and the statements for the view's declared fragments.
 pub(super) fn of_materialized(source: &Source<'_>, table: &Table, view: &Materialized) -> String {
     let catalog = source.catalog;
     let name = quote_ident(&table.name);
@@ -63,7 +63,7 @@ fn column(column: &Column) -> String {
     format!("{} {}{}{filled}", quote_ident(&column.name), column.ty, if column.not_null { " NOT NULL" } else { "" })
 }
 
-/// PARTITION BY, and WITH of `options` and those that any table has.
+/// Returns the PARTITION BY and WITH clauses. WITH has `options` and the options common to all tables.
 fn placement(catalog: &Catalog, table: &Table, mut options: Vec<String>) -> String {
     if let Fragmentation::Derived { parent, column, .. } = &table.fragmentation {
         let (parent, column) = (catalog.tables.get(parent), table.position(*column).map(|at| &table.columns[at]));
@@ -94,7 +94,7 @@ fn clauses(key: Option<String>, options: &[String]) -> String {
     if options.is_empty() { key } else { format!("{key} WITH ({})", options.join(", ")) }
 }
 
-/// A statement for each declared fragment, each behind a semicolon.
+/// Returns a statement for each declared fragment, each preceded by a semicolon.
 fn fragments(source: &Source<'_>, table: &Table) -> String {
     let catalog = source.catalog;
     if matches!(table.fragmentation, Fragmentation::Derived { .. }) || !def::is_declared(catalog, table) {

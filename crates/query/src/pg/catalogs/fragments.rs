@@ -1,6 +1,6 @@
 //! `atoll.fragments`: bounds, sites, size and load.
 //!
-//! Invariant: keys are values of rows, so only those see them who may read the table.
+//! Invariant: hot keys are row values, so they are shown only to roles that may read the table.
 
 use super::table::{Definition, Source, o, t, table};
 use crate::pg::functions::json_text;
@@ -40,7 +40,7 @@ fn row(s: &Source<'_>, x: &Table, f: &Fragment) -> Row {
     ]
 }
 
-/// `[{"key": …, "operations": n}, …]`; a key of several columns is an array.
+/// Formats hot keys as `[{"key": …, "operations": n}, …]`. A multi-column key is an array.
 fn hot_keys(table: &Table, keys: &[(Vec<Value>, u64)]) -> Result<String> {
     let positions = table.fragmentation_positions();
     let shown = |(key, operations): &(Vec<Value>, u64)| {

@@ -1,4 +1,4 @@
-//! Replica groups and their members, as their drivers know them.
+//! Views of replica groups and their members, as reported by the group drivers.
 
 use super::table::{Asking, Definition, asked, maybe, t, texts, time};
 use crate::rows::number;

@@ -1,4 +1,4 @@
-//! information_schema.
+//! The `information_schema` views.
 
 use super::relations::default_of;
 use super::table::{Definition, Source, maybe, t, table};
@@ -279,13 +279,13 @@ fn columns(s: &Source<'_>) -> Vec<Row> {
     rows
 }
 
-/// A row that begins with catalog and schema, as one of the schema `atoll`.
+/// Sets the schema column of a row to `atoll`. The row must start with the catalog and schema columns.
 fn in_own_schema(mut row: Row) -> Row {
     row[1] = t("atoll");
     row
 }
 
-#[expect(clippy::too_many_arguments, reason = "one for each thing that is known of a column")]
+#[expect(clippy::too_many_arguments, reason = "one argument per column attribute")]
 fn column(
     relation: &str,
     at: i32,
@@ -355,7 +355,7 @@ fn column(
     ]
 }
 
-/// A type's name in pg_type.
+/// Returns a type's name in `pg_type`.
 fn udt(ty: &SqlType) -> String {
     match ty {
         SqlType::Bool => "bool".into(),

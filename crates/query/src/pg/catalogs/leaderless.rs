@@ -1,4 +1,4 @@
-//! Leaderless tables: their options, how far their copies are, what those keep of deletions, and what was lost in conflicts.
+//! Views of leaderless tables: options, replica progress, tombstones, and updates lost in conflicts.
 
 use super::table::{Asking, Definition, asked, b, maybe, t, table, texts, time};
 use crate::rows::number;
@@ -47,7 +47,8 @@ fn options(catalog: &Catalog, table: &Table) -> Option<Row> {
     Some(vec![t(&table.name), write, read, b(options.sloppy_quorum), t(options.conflict.name()), t(topology)])
 }
 
-/// A row for each copy: its names, and what `rest` says of it among those of its fragment.
+/// Returns one row per replica: its table, fragment and site, followed by the columns from `rest`. `rest` also receives
+/// all replicas of the fragment.
 fn each(catalog: &Catalog, all: &[CopyInfo], rest: fn(&Catalog, &CopyInfo, &[CopyInfo]) -> Row) -> Vec<Row> {
     let mut rows = vec![];
     for copies in all.chunk_by(|a, b| a.fragment == b.fragment) {
@@ -93,7 +94,7 @@ fn tombstones(catalog: &Catalog, copy: &CopyInfo, all: &[CopyInfo]) -> Row {
     vec![count.map_or(Value::Null, number), texts(all.iter().filter(lacks).map(|other| catalog.site_name(other.site)))]
 }
 
-/// Of the tables that the session may read: these are their values.
+/// Returns the lost updates. They contain row values, so only tables that the session may read are included.
 async fn lost_updates(Asking { cluster, session, .. }: Asking) -> Vec<Row> {
     let (catalog, mut rows) = (cluster.catalog(), vec![]);
     let micros = |time: u64| i64::try_from(time).ok();

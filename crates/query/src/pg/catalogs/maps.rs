@@ -1,7 +1,8 @@
-//! `atoll.maps`: what a driver needs to find out by itself where a row lies.
+//! `atoll.maps`: the routing maps with which a driver locates rows.
 //!
-//! Invariant: a map is the table as the catalog stores it, so a driver places rows with the code that nodes place them with. Only those see it who may use the table.
-//! A role from which some bounds are hidden gets a map that names no sites, so its driver sends statements to any node.
+//! Invariant: a map is the table's catalog entry, so a driver locates rows with the same code as the nodes. It is
+//! visible only to roles with a privilege on the table. If any bounds are hidden from the role, the map names no sites,
+//! so the driver sends statements to any node.
 
 use super::bounds;
 use super::table::{Definition, Source, t, table as define};
@@ -21,7 +22,7 @@ fn current_user<'a>(s: &'a Source<'_>) -> Option<&'a str> {
 }
 
 fn row(source: &Source<'_>, table: &Table) -> Option<Row> {
-    // Drivers do not need `splitting`, and it holds bounds too: those of past splits and of a split in progress.
+    // Drivers do not need `splitting`, and it would expose the bounds of past and ongoing splits.
     let splitting = Splitting::default();
     let mut bare = Table { indexes: vec![], checks: vec![], foreign_keys: vec![], splitting, ..table.clone() };
     if table.fragments.iter().any(|fragment| bounds::are_hidden(source, table, &fragment.bounds)) {

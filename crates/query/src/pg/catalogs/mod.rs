@@ -1,7 +1,7 @@
-//! The system catalogs as tables: `pg_catalog`, `information_schema`, `atoll`.
+//! The system catalogs as tables: `pg_catalog`, `information_schema` and `atoll`.
 //!
-//! Invariant: rows are made from the catalog (and the cluster's statistics) when a query reads them, never before, so that a planner
-//! state costs nothing for tables that are not read.
+//! Invariant: rows are generated from the catalog and the cluster's statistics only when a query reads them, so unread
+//! tables add no cost to a planner state.
 
 mod activity;
 mod atoll;
@@ -30,9 +30,9 @@ use datafusion::datasource::DefaultTableSource;
 use datafusion::logical_expr::TableScan;
 use std::sync::Arc;
 
-/// The system schemas over a catalog.
+/// Returns the system schemas for a catalog.
 pub fn schemas(catalog: &Arc<Catalog>, cluster: &Arc<dyn Cluster>) -> Vec<(&'static str, Arc<dyn SchemaProvider>)> {
-    // What the system keeps is no user's, and is not listed among theirs.
+    // Hide internal tables from the listings of user tables.
     let is_kept = |table: &Table| table.name.starts_with(SYSTEM_SCHEMA);
     let users = match catalog.tables.values().any(|table| is_kept(table)) {
         false => catalog.clone(),
@@ -56,17 +56,17 @@ pub fn schemas(catalog: &Arc<Catalog>, cluster: &Arc<dyn Cluster>) -> Vec<(&'sta
     vec![("pg_catalog", make(postgres)), ("information_schema", make(standard)), ("atoll", own)]
 }
 
-/// The views of the schema `atoll`.
+/// Returns the views of the schema `atoll`.
 fn own() -> Vec<Definition> {
     [atoll::tables(), topics::tables(), activity::own()].concat()
 }
 
-/// Whether a scan reads a system table.
+/// Returns true if a scan reads a system table.
 pub(crate) fn is_system(scan: &TableScan) -> bool {
     scan.source.downcast_ref::<DefaultTableSource>().is_some_and(|source| source.table_provider.is::<SystemTable>())
 }
 
-/// System tables whose object ids clients know.
+/// System tables with well-known OIDs.
 const SYSTEM: [(&str, i64); 20] = [
     ("pg_class", 1259),
     ("pg_type", 1247),
@@ -90,12 +90,12 @@ const SYSTEM: [(&str, i64); 20] = [
     ("pg_cast", 2605),
 ];
 
-/// The object id of a system table, as PostgreSQL has it.
+/// Returns PostgreSQL's OID for a system table.
 pub fn system_oid(name: &str) -> Option<i64> {
     SYSTEM.iter().find(|(n, _)| *n == name).map(|(_, oid)| *oid)
 }
 
-/// The system table with that object id.
+/// Returns the name of the system table with this OID.
 pub fn system_name(oid: i64) -> Option<&'static str> {
     SYSTEM.iter().find(|(_, o)| *o == oid).map(|(name, _)| *name)
 }

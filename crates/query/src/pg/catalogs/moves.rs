@@ -1,4 +1,4 @@
-//! Copies that are being built: of fragments that move, and of sites that were down.
+//! `atoll.moves`: replica backfills, for fragment moves and for sites that were down.
 
 use super::table::{Asking, Definition, asked, maybe, t, time};
 use crate::rows::number;

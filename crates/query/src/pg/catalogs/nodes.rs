@@ -1,4 +1,4 @@
-//! The nodes of the cluster, as the one that coordinates knows them.
+//! `atoll.nodes`: the nodes of the cluster.
 
 use super::table::{Definition, b, t, table as define};
 use crate::rows::number;

@@ -1,4 +1,4 @@
-//! pg_catalog's tables about relations: what `\d` reads.
+//! The `pg_catalog` tables that describe relations, as read by psql's `\d`.
 
 use super::table::{Definition, Source, b, empty, maybe, o, t, table, texts};
 use crate::pg::functions::definitions as def;
@@ -117,7 +117,7 @@ pub(super) fn tables() -> Vec<Definition> {
     ]
 }
 
-/// Rows, bytes and modifications of a table.
+/// Returns the row, byte and modification counts of a table.
 pub(super) fn size(s: &Source<'_>, table: &Table) -> (i64, i64, i64) {
     let mut sum = (0u64, 0u64, 0u64);
     for fragment in &table.fragments {
@@ -128,7 +128,7 @@ pub(super) fn size(s: &Source<'_>, table: &Table) -> (i64, i64, i64) {
     (signed(sum.0), signed(sum.1), signed(sum.2))
 }
 
-/// The fragments that were declared by name, with their tables.
+/// Returns the explicitly declared fragments, with their tables.
 fn fragments<'s>(s: &'s Source<'_>) -> impl Iterator<Item = (&'s Table, &'s atoll_model::Fragment)> {
     s.catalog
         .tables
@@ -137,7 +137,7 @@ fn fragments<'s>(s: &'s Source<'_>) -> impl Iterator<Item = (&'s Table, &'s atol
         .flat_map(|x| x.fragments.partitions().map(move |f| (&**x, f)))
 }
 
-/// PostgreSQL keeps foreign keys by triggers at both tables.
+/// Returns true if the table is on either side of a foreign key, which PostgreSQL implements with triggers.
 pub(super) fn has_triggers(s: &Source<'_>, table: &Table) -> bool {
     !table.foreign_keys.is_empty()
         || s.catalog.tables.values().any(|x| x.foreign_keys.iter().any(|k| k.parent == table.id))
@@ -157,7 +157,7 @@ struct Class {
     bytes: i64,
     partition: Option<String>,
     owner: i64,
-    /// Its access control list, an array or NULL.
+    /// The access control list, as an array or NULL.
     access: Value,
 }
 
@@ -206,7 +206,7 @@ fn classes(s: &Source<'_>) -> Vec<Row> {
     let mut rows = vec![];
     let plain = |of: RelationId, oid: i64, name: &str, kind, natts| Class {
         owner: def::role_oid(s.catalog, s.catalog.owner_of(of)),
-        // An index has none of its own.
+        // Indexes have no access control list.
         access: match show::list(s.catalog, Securable::Relation(of)) {
             Some(list) if kind != "i" => texts(list),
             _ => Value::Null,
@@ -275,7 +275,7 @@ fn classes(s: &Source<'_>) -> Vec<Row> {
     rows
 }
 
-/// `typalign`
+/// Returns a type's `typalign`.
 pub(super) fn alignment(ty: &SqlType) -> &'static str {
     match ty {
         SqlType::Bool | SqlType::Uuid => "c",
@@ -291,7 +291,7 @@ pub(super) fn alignment(ty: &SqlType) -> &'static str {
     }
 }
 
-/// `typstorage`
+/// Returns a type's `typstorage`.
 pub(super) fn storage(ty: &SqlType) -> &'static str {
     match ty {
         SqlType::Numeric(_) => "m",
@@ -300,7 +300,7 @@ pub(super) fn storage(ty: &SqlType) -> &'static str {
     }
 }
 
-/// Bytes of a type's values in PostgreSQL; -1 where they vary.
+/// Returns a type's `typlen`: its size in bytes, or -1 for variable length.
 pub(super) fn length(ty: &SqlType) -> i16 {
     match ty {
         SqlType::Bool => 1,
@@ -312,7 +312,7 @@ pub(super) fn length(ty: &SqlType) -> i16 {
     }
 }
 
-/// Whether a type has a collation: PostgreSQL's default one, 100.
+/// Returns a type's collation OID: 100 (the default collation) for text types, and 0 otherwise.
 pub(super) fn collation(ty: &SqlType) -> i64 {
     match ty {
         SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) => 100,
@@ -360,8 +360,8 @@ fn attribute(
     ]
 }
 
-/// `a` or `d` for identity columns. Serial columns are told apart by nothing but their default, which both kinds show here as
-/// `nextval`; GENERATED ALWAYS shows itself.
+/// Returns `attidentity`: `a` for GENERATED ALWAYS, and empty otherwise. BY DEFAULT identity columns are shown like
+/// serial columns, with a `nextval` default.
 fn identity(column: &Column) -> &'static str {
     match &column.generated {
         Some(Generated::Always(_)) => "a",
@@ -369,7 +369,7 @@ fn identity(column: &Column) -> &'static str {
     }
 }
 
-/// A column's default, as SQL.
+/// Returns a column's default as SQL.
 pub(in crate::pg) fn default_of(s: &Source<'_>, column: &Column) -> Option<String> {
     match &column.generated {
         Some(Generated::ByDefault(id)) => {

@@ -1,6 +1,7 @@
-//! Roles, memberships and privileges: `pg_roles`, `pg_user`, `pg_auth_members`, and information_schema's views of privileges.
+//! Roles, memberships and privileges: `pg_roles`, `pg_user`, `pg_auth_members`, and the privilege views of
+//! `information_schema`.
 //!
-//! Invariant: nothing here shows a password or what is made from one.
+//! Invariant: none of these views exposes a password or a verifier.
 
 use super::table::{Definition, Source, b, o, t, table, time};
 use crate::pg::functions::definitions as def;
@@ -67,7 +68,8 @@ pub(super) fn tables() -> Vec<Definition> {
     ]
 }
 
-/// information_schema's. Of the privileges on a table PostgreSQL shows those that the user gave or has; here everybody sees all.
+/// Returns the `information_schema` views. PostgreSQL shows only the privileges that the user granted or holds, but
+/// here every user sees all of them.
 pub(super) fn information() -> Vec<Definition> {
     vec![
         table("table_privileges", GRANTS, |s| grants(s, true)),
@@ -85,7 +87,7 @@ fn grants(s: &Source<'_>, public: bool) -> Vec<Row> {
             if entry.grantee.is_none() && !public {
                 continue;
             }
-            // The owner may give everything.
+            // The owner can grant every privilege.
             let owners = entry.grantee.as_deref() == Some(owner);
             for (privilege, _, word) in entry.privileges.each() {
                 let yes = |yes: bool| t(if yes { "YES" } else { "NO" });

@@ -1,4 +1,5 @@
-//! pg_catalog's tables about everything but relations: types, schemas, and what there is none of.
+//! The `pg_catalog` tables that do not describe relations: types, schemas, settings, and empty tables for unsupported
+//! features.
 
 use super::relations::{collation, length};
 use super::table::{Definition, b, empty, maybe, o, t, table, texts};
@@ -81,7 +82,7 @@ pub(super) fn tables() -> Vec<Definition> {
                     .collect()
             },
         ),
-        // Sites are where `TABLESPACE` puts rows.
+        // Sites are listed as tablespaces, because `TABLESPACE` selects a site.
         table("pg_tablespace", "oid:o spcname:t spcowner:o spcacl:T spcoptions:T", |s| {
             let site = |oid: i64, name: &str| vec![o(oid), t(name), o(def::OWNER), Value::Null, Value::Null];
             std::iter::once(site(1663, "pg_default"))
@@ -218,7 +219,7 @@ fn types() -> Vec<Row> {
     rows
 }
 
-/// What there is none of here.
+/// Catalogs that are always empty, because Atoll has no such objects.
 const NONE: &[(&str, &str)] = &[
     (
         "pg_proc",

@@ -1,4 +1,4 @@
-//! A system table: its columns, and a function that makes its rows.
+//! System tables, each defined by its columns and a function that generates its rows.
 
 use crate::jobs::batch_plan::ScalarFunctions;
 use crate::pg::functions::{SessionAccess, SessionHooks};
@@ -22,79 +22,78 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// What rows are made from.
+/// The inputs from which a system table's rows are generated.
 pub struct Source<'a> {
     /// The catalog.
     pub catalog: &'a Catalog,
     /// The cluster, for statistics.
     pub cluster: &'a Arc<dyn Cluster>,
-    /// Columns of the views, for tables that ask for them ([`Definition::with_views`]).
+    /// The columns of each view. Filled only for tables with [`Definition::with_views`].
     pub views: BTreeMap<RelationId, Vec<(String, SqlType)>>,
-    /// The loads of fragments, for tables that ask for them ([`Definition::with_loads`]).
+    /// The load of each fragment. Filled only for tables with [`Definition::with_loads`].
     pub loads: BTreeMap<FragmentId, FragmentLoad>,
     /// The session's settings.
     pub settings: Vec<(&'static str, String)>,
-    /// The session, where there is one.
+    /// The current session, if any.
     pub session: Option<&'a Arc<dyn SessionAccess>>,
 }
 
-/// Who is asked for rows, and by whom.
+/// The inputs for a system table whose rows need remote calls.
 pub struct Asking {
     /// The cluster.
     pub cluster: Arc<dyn Cluster>,
-    /// The session, where there is one.
+    /// The current session, if any.
     pub session: Option<Arc<dyn SessionAccess>>,
     /// The planner's scalar functions.
     pub functions: ScalarFunctions,
 }
 
-/// How rows are made.
+/// The function that generates a system table's rows.
 #[derive(Clone, Copy)]
 enum Rows {
-    /// From what is known here.
+    /// Uses only local state.
     Known(fn(&Source<'_>) -> Vec<Row>),
-    /// From what sites or other nodes say.
+    /// Queries sites or other nodes.
     Asked(fn(Asking) -> BoxFuture<'static, Vec<Row>>),
 }
 
-/// A system table.
+/// The definition of a system table.
 #[derive(Clone)]
 pub struct Definition {
-    /// Its name.
+    /// The table name.
     pub name: &'static str,
     pub(super) columns: Vec<(&'static str, SqlType)>,
-    /// Columns that are `int2vector` or `oidvector`.
+    /// Positions of the `int2vector` and `oidvector` columns.
     vectors: Vec<usize>,
-    /// Columns that are `oid`.
+    /// Positions of the `oid` columns.
     oids: Vec<usize>,
     rows: Rows,
     views: bool,
-    /// The first of the last columns, which need the loads.
+    /// Position of the first of the trailing columns that need fragment loads.
     loads: Option<usize>,
 }
 
 impl Definition {
-    /// Its rows need the views' columns.
+    /// Declares that the rows need the columns of the views.
     pub fn with_views(mut self) -> Self {
         self.views = true;
         self
     }
 
-    /// Its columns from this one on need the loads of fragments, for which all nodes are asked.
+    /// Declares that the columns from `column` onward need fragment loads, which are fetched from all nodes.
     pub fn with_loads(mut self, column: &str) -> Self {
         self.loads = self.columns.iter().position(|(name, _)| *name == column);
         self
     }
 }
 
-/// A table with columns written as `name:type`, the type being one letter: o object id, t text, i int4, s int2, l int8, b boolean,
-/// f real, d double, z timestamptz, j jsonb; in upper case an array of it;
-/// v int2vector, w oidvector.
+/// Defines a table. Columns are written as `name:type` with a one-letter type: o oid, t text, i int4, s int2, l int8, b
+/// boolean, f real, d double, z timestamptz, j jsonb, v int2vector, w oidvector. Upper case denotes an array.
 pub fn table(name: &'static str, columns: &'static str, rows: fn(&Source<'_>) -> Vec<Row>) -> Definition {
     define(name, columns, Rows::Known(rows))
 }
 
-/// As [`table`], of what sites or other nodes have to be asked for.
+/// Like [`table`], for rows that are fetched from sites or other nodes.
 pub fn asked(
     name: &'static str,
     columns: &'static str,
@@ -135,50 +134,50 @@ fn define(name: &'static str, columns: &'static str, rows: Rows) -> Definition {
     Definition { name, columns, vectors, oids, rows, views: false, loads: None }
 }
 
-/// A table that is empty, truthfully: there are no such objects.
+/// Defines a table that is always empty, because no such objects exist.
 pub fn empty(name: &'static str, columns: &'static str) -> Definition {
     table(name, columns, |_| vec![])
 }
 
-/// Text.
+/// Builds a text value.
 pub fn t(text: impl Into<String>) -> Value {
     Value::Text(text.into())
 }
 
-/// An object id.
+/// Builds an OID value.
 pub fn o(oid: impl Into<i64>) -> Value {
     Value::Int8(oid.into())
 }
 
-/// A boolean.
+/// Builds a boolean value.
 pub fn b(value: bool) -> Value {
     Value::Bool(value)
 }
 
-/// Text or NULL.
+/// Builds a text value or NULL.
 pub fn maybe(text: Option<String>) -> Value {
     text.map_or(Value::Null, Value::Text)
 }
 
-/// A time in microseconds since 1970, or NULL.
+/// Builds a timestamp from microseconds since the Unix epoch, or NULL.
 pub fn time(micros: Option<i64>) -> Value {
     micros.map_or(Value::Null, Value::TimestampTz)
 }
 
-/// A list of texts.
+/// Builds a text array.
 pub fn texts(texts: impl IntoIterator<Item = String>) -> Value {
     Value::Array(texts.into_iter().map(Value::Text).collect())
 }
 
-/// The schema of system tables.
+/// A schema of system tables.
 pub struct SystemSchema {
     tables: BTreeMap<&'static str, Arc<SystemTable>>,
-    /// Where tables are that the system keeps rows in, if they are of this schema.
+    /// The catalog in which to look up internal stored tables, if this schema exposes them.
     kept: Option<Arc<Catalog>>,
 }
 
 impl SystemSchema {
-    /// With tables that the system keeps rows in.
+    /// Also exposes the internal stored tables of `catalog`.
     pub(super) fn with_kept(self, catalog: &Arc<Catalog>) -> Self {
         SystemSchema { kept: Some(catalog.clone()), ..self }
     }
@@ -243,7 +242,7 @@ impl fmt::Debug for SystemTable {
 }
 
 impl SystemTable {
-    /// The views' columns: those of their plans.
+    /// Returns the columns of each view, taken from its plan.
     async fn views(
         &self,
         session: &dyn Session,
@@ -256,7 +255,7 @@ impl SystemTable {
         let mut columns = BTreeMap::new();
         for view in self.catalog.views.values() {
             let Some(table) = (match &public {
-                // A view that cannot be planned any more is shown without columns.
+                // A view that can no longer be planned is shown without columns.
                 Some(public) => public.table(&view.name).await.ok().flatten(),
                 None => None,
             }) else {

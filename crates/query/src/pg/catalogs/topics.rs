@@ -1,4 +1,4 @@
-//! Topics, consumers and materialized views: how far they are, and why no farther.
+//! Views of topics, consumers and materialized views, including their progress and last errors.
 
 use super::creation;
 use super::relations::size;
@@ -107,7 +107,7 @@ async fn row(asking: &Asking, catalog: &Catalog, consumer: &Consumer) -> Row {
     ]
 }
 
-/// As [`offsets::backlog`]; `None`: that is not known.
+/// Returns the result of [`offsets::backlog`], or `None` if it is unknown.
 async fn backlog(cluster: &Arc<dyn Cluster>, consumer: &Consumer) -> Option<(u64, Option<i64>)> {
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await.ok()?;
@@ -115,16 +115,16 @@ async fn backlog(cluster: &Arc<dyn Cluster>, consumer: &Consumer) -> Option<(u64
     Some(offsets::backlog(&positions))
 }
 
-/// So many events of a fragment are counted. More are estimated, which is far off right after a crash.
+/// Maximum number of events counted per fragment. Larger counts are estimated, and can be far off right after a crash.
 const COUNTED: u16 = 1000;
 
-/// How many events a table has, and their least id; `None`: a site does not answer.
+/// Returns the number of events in a table and their smallest ID, or `None` if a site is unavailable.
 async fn events_of(cluster: &Arc<dyn Cluster>, catalog: &Catalog, table: RelationId) -> Option<(u64, Option<String>)> {
     let table = catalog.tables.get(&table)?;
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await.ok()?;
     let mut first: Option<String> = None;
-    // Records of a broker have no id.
+    // The tables of broker consumers have no event ID column.
     let (key, mut count) = (table.position_of(EVENT_ID).unwrap_or(0), 0);
     for (at, fragment) in table.fragments.iter().enumerate() {
         let request = ScanRequest {
@@ -159,7 +159,7 @@ async fn events_of(cluster: &Arc<dyn Cluster>, catalog: &Catalog, table: Relatio
     Some((count, first))
 }
 
-/// The statement that makes a consumer.
+/// Returns the CREATE CONSUMER statement for a consumer.
 fn shown(definition: &ConsumerDefinition) -> String {
     let (name, topic, body) = (quote_ident(&definition.name), quote_ident(&definition.topic), &definition.body);
     if definition.statements.len() > 1 {

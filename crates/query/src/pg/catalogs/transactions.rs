@@ -1,4 +1,4 @@
-//! Transactions by SELECT: those that are open or under way, what is prepared at the sites, and how the last ones have ended.
+//! Views of transactions: active ones, branches prepared at sites, and the outcomes of recent ones.
 
 use super::table::{Asking, Definition, asked, b, maybe, t, texts, time};
 use atoll_model::Value;
@@ -67,7 +67,7 @@ pub(super) fn tables() -> Vec<Definition> {
     ]
 }
 
-/// Milliseconds since a time. Clocks of sites may differ: never less than none.
+/// Returns the milliseconds elapsed since `since`. Clamped to zero, because site clocks may differ.
 fn age(since: Option<i64>) -> Value {
     let now = crate::clock::now();
     since.map_or(Value::Null, |since| Value::Int8(now.saturating_sub(since).max(0) / 1000))

@@ -1,4 +1,4 @@
-//! pg_catalog's views for people: `pg_tables`, `pg_views`, `pg_indexes` …
+//! The convenience views of `pg_catalog`: `pg_tables`, `pg_views`, `pg_indexes` and others.
 
 use super::relations::{has_triggers, size};
 use super::table::{Definition, b, o, t, table};

@@ -1,7 +1,7 @@
-//! `pg_advisory_lock(…)` and its kin.
+//! `pg_advisory_lock(…)` and related functions.
 //!
-//! Invariant: they wait without holding a thread, so cancel and the time-outs end them. Behind the key stands a number that
-//! [`rewrite`](crate::pg::rewrite) has put there: two calls that are written alike are two.
+//! Invariant: they wait asynchronously, so cancel requests and timeouts can interrupt them.
+//! [`rewrite`](crate::pg::rewrite) appends a distinct number after the key, so that two identical calls are not merged.
 
 use super::scalar::values;
 use super::session::SessionHooks;
@@ -18,41 +18,41 @@ use datafusion::logical_expr::{
 };
 use std::sync::Arc;
 
-/// For how long a lock is taken.
+/// The lifetime of an advisory lock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum AdvisoryScope {
-    /// Until it is given back, or the session ends.
+    /// Held until it is released or the session ends.
     Session,
-    /// Until the transaction ends.
+    /// Held until the transaction ends.
     Transaction,
 }
 
-/// What a call asks of the session.
+/// An advisory lock operation for the session to perform.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AdvisoryCall {
-    /// A lock, now or after waiting.
+    /// Acquires a lock.
     Lock {
-        /// What is locked.
+        /// The lock key.
         key: AdvisoryKey,
-        /// Whether others may have it shared as well.
+        /// True for a shared lock, false for an exclusive one.
         shared: bool,
-        /// For how long.
+        /// The lifetime of the lock.
         scope: AdvisoryScope,
-        /// Whether to wait for it.
+        /// Whether to wait if the lock is not available.
         waits: bool,
     },
-    /// A lock of the session is given back, once.
+    /// Releases one acquisition of a session-level lock.
     Unlock {
-        /// What is locked.
+        /// The lock key.
         key: AdvisoryKey,
-        /// How.
+        /// True for a shared lock, false for an exclusive one.
         shared: bool,
     },
-    /// All locks of the session are given back.
+    /// Releases all session-level locks.
     UnlockAll,
 }
 
-/// What a function does, but for the key.
+/// The operation that a function performs, without its key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Kind {
     Lock { scope: AdvisoryScope, waits: bool },
@@ -103,7 +103,7 @@ pub(super) fn functions() -> impl Iterator<Item = ScalarUDF> {
 }
 
 impl Advisory {
-    /// Whether PostgreSQL's function returns `void`, which is an empty text.
+    /// Returns true if PostgreSQL's function returns `void`, which is represented as an empty string.
     fn is_void(&self) -> bool {
         matches!(self.kind, Kind::UnlockAll | Kind::Lock { waits: true, .. })
     }
@@ -127,8 +127,11 @@ impl Advisory {
     }
 
     fn undefined(&self) -> Error {
-        Error::new(ErrorKind::UndefinedFunction, format!("function {} does not exist for these types", self.name))
-            .hint("It takes a bigint, or two integers.")
+        Error::new(
+            ErrorKind::UndefinedFunction,
+            format!("function {} does not exist for these argument types", self.name),
+        )
+        .hint("The function accepts one bigint or two integers.")
     }
 }
 
@@ -146,7 +149,7 @@ impl ScalarUDFImpl for Advisory {
     }
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        datafusion::common::not_impl_err!("{}() stands in a list of columns or in WHERE only", self.name)
+        datafusion::common::not_impl_err!("{}() is supported only in the select list or WHERE clause", self.name)
     }
 }
 
@@ -155,8 +158,9 @@ impl AsyncScalarUDFImpl for Advisory {
     async fn invoke_async_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let external = |error: Error| DataFusionError::External(Box::new(error));
         let hooks = args.config_options.extensions.get::<SessionHooks>().and_then(|hooks| hooks.0.clone());
-        let session = hooks
-            .ok_or_else(|| external(Error::new(ErrorKind::NotSupported, "advisory locks cannot be taken here")))?;
+        let session = hooks.ok_or_else(|| {
+            external(Error::new(ErrorKind::NotSupported, "advisory locks are not available in this context"))
+        })?;
         let given = args.args.iter().zip(&args.arg_fields).take(args.args.len().saturating_sub(1));
         let columns: Vec<Vec<Value>> = given
             .map(|(column, field)| {

@@ -1,8 +1,8 @@
 //! `sum` and `avg` with PostgreSQL's result types.
 //!
-//! Invariant: the sum of integers cannot wrap: `smallint` and `integer` are summed as `bigint`, `bigint` as `numeric`; an average of
-//! integers or numerics is a `numeric` with [`AVERAGE_SCALE`] digits at least. The accumulators are DataFusion's: only what the
-//! arguments are turned into differs.
+//! Invariant: a sum of integers cannot wrap, because `smallint` and `integer` are summed as `bigint`, and `bigint` as
+//! `numeric`. An average of integers or numerics is a `numeric` with a scale of at least [`AVERAGE_SCALE`].
+//! DataFusion's accumulators are reused, and only the argument coercion differs.
 
 use atoll_model::{Error, ErrorKind, SqlType};
 use datafusion::arrow::array::{ArrayRef, BooleanArray};
@@ -18,11 +18,11 @@ use datafusion::logical_expr::{
 };
 use std::sync::{Arc, LazyLock};
 
-/// Digits after the point of an average. DataFusion's adds [`ADDED_SCALE`] to those of what it averages.
+/// Scale of an average. DataFusion's `avg` adds [`ADDED_SCALE`] to the scale of its input.
 const AVERAGE_SCALE: i8 = 18;
 const ADDED_SCALE: i8 = 4;
 
-/// One of DataFusion's aggregates over other types.
+/// A DataFusion aggregate with different argument coercion.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Retyped {
     inner: Arc<AggregateUDF>,
@@ -31,11 +31,11 @@ struct Retyped {
     aliases: Vec<String>,
 }
 
-/// What sums go by inside. DataFusion's optimizer regroups what is called "sum" beside an aggregate of distinct values into sums of
-/// sums, and takes for granted that those have the same type.
+/// The internal name of `sum`. Next to a DISTINCT aggregate, DataFusion's optimizer rewrites any function named "sum"
+/// into a sum of sums, and assumes that both have the same type.
 const SUM: &str = "exact_sum";
 
-/// `sum`, `avg`.
+/// Returns `sum` and `avg`.
 pub(super) fn functions() -> Vec<AggregateUDF> {
     use datafusion::functions_aggregate::{average::avg_udaf, sum::sum_udaf};
     vec![retyped(sum_udaf(), false), retyped(avg_udaf(), true)]
@@ -47,11 +47,11 @@ fn retyped(inner: Arc<AggregateUDF>, average: bool) -> AggregateUDF {
     AggregateUDF::from(Retyped { inner, signature, average, aliases })
 }
 
-/// `sum`, for plans that are made of no text.
+/// The `sum` function, for plans that are built programmatically.
 pub(crate) static SUM_FUNCTION: LazyLock<Arc<AggregateUDF>> =
     LazyLock::new(|| Arc::new(retyped(datafusion::functions_aggregate::sum::sum_udaf(), false)));
 
-/// An accumulator of int8 that is fed int4.
+/// Adapts an int8 accumulator to int4 input.
 #[derive(Debug)]
 struct Widened<A>(A);
 
@@ -174,14 +174,14 @@ impl AggregateUDFImpl for Retyped {
         let [ty] = types else {
             return Err(DataFusionError::External(Box::new(Error::new(
                 ErrorKind::UndefinedFunction,
-                format!("function {} takes one argument", self.inner.name()),
+                format!("function {} requires exactly one argument", self.inner.name()),
             ))));
         };
         let least = AVERAGE_SCALE - ADDED_SCALE;
         Ok(vec![match (ty, self.average) {
             (DataType::Null, true) => DataType::Float64,
             (DataType::Null, false) => DataType::Int32,
-            // Coercion comes more than once: what it gives must stay as it is. That int4 is summed as int8 is seen to below.
+            // Coercion runs more than once, so it must be idempotent. The accumulator widens int4 to int8.
             (DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::UInt8 | DataType::UInt16, false) => {
                 DataType::Int32
             }

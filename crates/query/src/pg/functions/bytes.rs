@@ -1,4 +1,4 @@
-//! Single bytes of a `bytea`.
+//! `get_byte` and `set_byte`.
 
 use super::scalar::{Scalar, integer};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text::parse_bytea};
@@ -11,14 +11,14 @@ pub(super) fn functions() -> Vec<Scalar> {
         }),
         of_bytea("set_byte", 3, SqlType::Bytea, |mut bytes, args| {
             let at = place(bytes.len(), &args[1])?;
-            // What does not fit into a byte is cut, as in PostgreSQL.
+            // Truncate to a byte, as PostgreSQL does.
             bytes[at] = integer(&args[2]) as u8;
             Ok(Value::Bytea(bytes))
         }),
     ]
 }
 
-/// A function whose first argument is a `bytea`, or a literal that is read as one.
+/// Defines a function whose first argument is a `bytea`, or a literal that is parsed as one.
 fn of_bytea(
     name: &'static str,
     arguments: usize,
@@ -37,7 +37,7 @@ fn of_bytea(
     })
 }
 
-/// Where something stands among so many.
+/// Validates an index into `count` bytes.
 fn place(count: usize, at: &Value) -> Result<usize> {
     let at = integer(at);
     usize::try_from(at).ok().filter(|at| *at < count).ok_or_else(|| {

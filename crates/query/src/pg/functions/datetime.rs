@@ -1,7 +1,7 @@
-//! Dates and times: their parts, truncation, series, time zones.
+//! Date and time functions: field extraction, truncation, series and time zones.
 //!
-//! Invariant: a `timestamptz` is microseconds in UTC, and has the fields that the session's clocks show; a `date` or `timestamp` is what
-//! clocks show. Years follow PostgreSQL: the year before 1 is -1 where a field is asked for.
+//! Invariant: a `timestamptz` is stored as microseconds in UTC, and its fields are those of the session's local time. A
+//! `date` or `timestamp` is a local time. As in PostgreSQL, extraction reports the year before 1 as -1.
 
 use super::intervals::{length, shifted};
 use super::scalar::{Call, Scalar, integer, interval, of_interval, text};
@@ -11,7 +11,7 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
 pub(super) const SECOND: i64 = 1_000_000;
 pub(super) const DAY: i64 = 86_400 * SECOND;
 
-/// Whole days since 1970, and microseconds of the day.
+/// Splits a value into days since 1970 and microseconds within the day.
 pub(super) fn split(ty: &SqlType, value: &Value) -> Option<(i64, i64)> {
     match (ty, value) {
         (_, Value::Date(d)) => Some((i64::from(*d), 0)),
@@ -29,9 +29,9 @@ fn unfit(field: &str, ty: &SqlType) -> Error {
     Error::new(ErrorKind::NotSupported, format!("unit \"{field}\" not supported for type {ty}"))
 }
 
-/// The day and year of the ISO week that a day is in: week number, year.
+/// Returns the ISO week number and ISO year of a day.
 pub(super) fn iso_week(days: i64) -> (i64, i64) {
-    // The Thursday of the week decides the year.
+    // The week belongs to the year of its Thursday.
     let weekday = (days + 3).rem_euclid(7);
     let thursday = days - weekday + 3;
     let (year, _, _) = civil_from_days(thursday);
@@ -42,7 +42,7 @@ fn shown_year(year: i64) -> i64 {
     if year > 0 { year } else { year - 1 }
 }
 
-/// The fields that are the same wherever a moment is on the calendar.
+/// Returns true for time-of-day fields, which do not depend on the date.
 fn is_clock(field: &str) -> bool {
     matches!(
         field,
@@ -59,7 +59,7 @@ fn is_clock(field: &str) -> bool {
     )
 }
 
-/// A field in millionths.
+/// Extracts a field, scaled by one million.
 fn part(field: &str, ty: &SqlType, value: &Value, zone: &Zone, lenient: bool) -> Result<i128> {
     let whole = |n: i64| Ok(i128::from(n) * i128::from(SECOND));
     if let (SqlType::Interval, Some(v)) = (ty, interval(value)) {
@@ -77,7 +77,7 @@ fn part(field: &str, ty: &SqlType, value: &Value, zone: &Zone, lenient: bool) ->
             "second" | "seconds" => Ok(i128::from(v.micros % (60 * SECOND))),
             "millisecond" | "milliseconds" => Ok(i128::from(v.micros % (60 * SECOND)) * 1000),
             "microsecond" | "microseconds" => Ok(i128::from(v.micros % (60 * SECOND)) * i128::from(SECOND)),
-            // A year counts 365.25 days, a month 30.
+            // A year counts as 365.25 days, and a month as 30.
             "epoch" => Ok(i128::from(years) * 31_557_600_000_000
                 + (i128::from(months) * 30 + i128::from(v.days)) * i128::from(DAY)
                 + i128::from(v.micros)),
@@ -139,7 +139,7 @@ fn part(field: &str, ty: &SqlType, value: &Value, zone: &Zone, lenient: bool) ->
     }
 }
 
-/// The beginning of the unit that a moment is in.
+/// Truncates a timestamp to the start of the unit `field`.
 fn truncate(field: &str, ty: &SqlType, t: i64) -> Result<i64> {
     let (days, _) = (t.div_euclid(DAY), ());
     let (y, m, _) = civil_from_days(days);
@@ -197,24 +197,26 @@ pub(super) fn float(value: &Value) -> f64 {
     }
 }
 
-/// Microseconds since 1970 of a date or timestamp, as clocks show it, or of a timestamptz, in UTC.
+/// Returns microseconds since 1970: in local time for a date or timestamp, and in UTC for a timestamptz.
 pub(super) fn moment(ty: &SqlType, value: &Value) -> Result<i64> {
     match split(ty, value) {
         Some((days, tod)) if !matches!(ty, SqlType::Time(_)) => days
             .checked_mul(DAY)
             .and_then(|t| t.checked_add(tod))
             .ok_or_else(|| Error::new(ErrorKind::DatetimeOverflow, "date out of range for timestamp")),
-        _ => Err(Error::new(ErrorKind::UndefinedFunction, format!("no function takes {ty} here"))),
+        _ => {
+            Err(Error::new(ErrorKind::UndefinedFunction, format!("function does not accept an argument of type {ty}")))
+        }
     }
 }
 
-/// Microseconds since 1970 in UTC of any of them.
+/// Converts a date, timestamp or timestamptz to microseconds since 1970 in UTC.
 fn instant(ty: &SqlType, value: &Value, zone: &Zone) -> Result<i64> {
     let t = moment(ty, value)?;
     Ok(if matches!(ty, SqlType::TimestampTz(_)) { t } else { zone.moment(t) })
 }
 
-/// Two moments on one line: what clocks show, or in UTC if one of them is a timestamptz.
+/// Converts the first two arguments to a common time scale: UTC if either is a timestamptz, and local time otherwise.
 pub(super) fn both(call: &Call<'_>, args: &[Value]) -> Result<(i64, i64)> {
     let zone = if call.types.iter().any(|ty| matches!(ty, SqlType::TimestampTz(_))) { call.zone() } else { &Zone::UTC };
     Ok((instant(&call.types[0], &args[0], zone)?, instant(&call.types[1], &args[1], zone)?))
@@ -236,10 +238,10 @@ pub(super) fn functions() -> Vec<Scalar> {
     made
 }
 
-/// Rows of `generate_series`, at most.
+/// Maximum number of values that `generate_series` returns.
 const MAX_SERIES: usize = 10_000_000;
 
-/// `generate_series` as an array.
+/// Implements `generate_series` as a function that returns an array.
 fn series() -> Scalar {
     let item = |types: &[SqlType]| -> Result<SqlType> {
         let undefined = || {
@@ -273,9 +275,13 @@ fn series() -> Scalar {
     };
     Scalar::new("atoll_series", 2..=3, SqlType::Array(Box::new(SqlType::Int8)), |call, args| {
         let zero = || Error::new(ErrorKind::InvalidParameterValue, "step size cannot equal zero");
-        let long = || Error::new(ErrorKind::ProgramLimit, format!("a series of more than {MAX_SERIES} values"));
+        let long = || {
+            Error::new(ErrorKind::ProgramLimit, format!("generate_series cannot return more than {MAX_SERIES} values"))
+        };
         let mut out = vec![];
-        let SqlType::Array(item) = call.result else { return Err(Error::internal("a series is an array")) };
+        let SqlType::Array(item) = call.result else {
+            return Err(Error::internal("result type of generate_series is not an array"));
+        };
         let step = match args.get(2) {
             Some(Value::Text(step)) => Some(atoll_model::text::parse_interval(step)?),
             Some(step) if call.types[2] == SqlType::Interval => interval(step),
@@ -348,7 +354,7 @@ fn parts() -> Vec<Scalar> {
             let field = text(&args[0]).to_lowercase();
             let span = match (&call.types[1], &args[1]) {
                 (SqlType::Interval, v) => interval(v),
-                // A time is cut as the interval since midnight.
+                // A time is truncated as the interval since midnight.
                 (_, Value::Time(t)) => Some(Interval { months: 0, days: 0, micros: *t }),
                 _ => None,
             };
@@ -363,7 +369,7 @@ fn parts() -> Vec<Scalar> {
             let t = instant(&call.types[1], &args[1], call.zone())?;
             let local = zone.local(t);
             let begun = truncate(&field, &call.types[1], local)?;
-            // An hour that comes twice begins twice.
+            // Keep the original offset, because an hour that repeats at a DST change has two starts.
             Ok(Value::TimestampTz(if is_clock(&field) { t - (local - begun) } else { zone.moment(begun) }))
         })
         .returning(|types| match types.get(1) {
@@ -398,7 +404,7 @@ fn parts() -> Vec<Scalar> {
         })
         .returning(|types| match types.get(1) {
             Some(SqlType::Timestamp(_)) => Ok(SqlType::TimestampTz(None)),
-            Some(SqlType::Time(_)) => Err(Error::unsupported("AT TIME ZONE of a time is not supported")),
+            Some(SqlType::Time(_)) => Err(Error::unsupported("AT TIME ZONE is not supported for type time")),
             _ => Ok(SqlType::Timestamp(None)),
         }),
         Scalar::new("isfinite", 1..=1, SqlType::Bool, |_, args| {

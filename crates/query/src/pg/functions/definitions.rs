@@ -1,43 +1,43 @@
-//! Catalog objects as PostgreSQL shows them: object ids, and the SQL that would make them.
+//! PostgreSQL's view of catalog objects: their OIDs and SQL definitions.
 //!
-//! Invariant: object ids are stable while the object lives, and different for different objects: relations have their own,
-//! what has none (indexes, constraints) gets one from its table's id and its number within the table.
+//! Invariant: an OID is unique and is stable for the lifetime of its object. Relations use their own ID. Indexes and
+//! constraints derive theirs from the table's ID and their number within the table.
 
 use atoll_model::{
     BOOTSTRAP_ROLE, Catalog, ColumnId, Deferral, ForeignKey, FragmentBounds, Fragmentation, Index, NamedObject,
     RangeBound, ReferentialAction, RelationId, Replication, SqlType, Table, Value,
 };
 
-/// `pg_catalog`
+/// OID of the schema `pg_catalog`.
 pub const PG_CATALOG: i64 = 11;
-/// `oid` of the one database.
+/// OID of the only database.
 pub const DATABASE: i64 = 1;
-/// `public`
+/// OID of the schema `public`.
 pub const PUBLIC: i64 = 2200;
-/// `information_schema`
+/// OID of the schema `information_schema`.
 pub const INFORMATION_SCHEMA: i64 = 13_000;
-/// `atoll`
+/// OID of the schema `atoll`.
 pub const ATOLL: i64 = 13_001;
 
-/// The bootstrap superuser, who owns what nobody else does.
+/// OID of the bootstrap superuser, the default owner of objects.
 pub const OWNER: i64 = 10;
 
-/// The object id of an index of a table; `None`: its primary key.
+/// Returns the OID of an index, or of the primary key if `index` is `None`.
 pub fn index_oid(table: &Table, index: Option<&Index>) -> i64 {
     0x4000_0000 + i64::from(table.id.0) * 1024 + index.map_or(0, |i| i64::from(i.id.0))
 }
 
-/// The object id of a constraint, by its place in [`constraints`].
+/// Returns the OID of the constraint at position `at` in [`constraints`].
 pub fn constraint_oid(table: &Table, at: usize) -> i64 {
     0x8000_0000 + i64::from(table.id.0) * 1024 + at as i64
 }
 
-/// The object id of a column's default.
+/// Returns the OID of a column default.
 pub fn default_oid(table: &Table, attnum: i16) -> i64 {
     0xC000_0000 + i64::from(table.id.0) * 2048 + i64::from(attnum)
 }
 
-/// A column's default as `pg_get_expr` prints it: constants that need one have their type beside them.
+/// Formats a column default like `pg_get_expr`, adding a cast to constants that need one.
 pub fn default_expression(sql: &str, ty: &SqlType) -> String {
     use datafusion::sql::sqlparser::ast::{Expr, UnaryOperator, Value as Literal};
     let named = match ty {
@@ -58,7 +58,7 @@ pub fn default_expression(sql: &str, ty: &SqlType) -> String {
     }
 }
 
-/// The object id of a role.
+/// Returns the OID of a role.
 pub fn role_oid(catalog: &Catalog, name: &str) -> i64 {
     if name == BOOTSTRAP_ROLE {
         OWNER
@@ -79,7 +79,7 @@ pub enum Constraint<'t> {
     Foreign(&'t ForeignKey),
 }
 
-/// A table's constraints, in a fixed order.
+/// Returns a table's constraints in a fixed order.
 pub fn constraints(table: &Table) -> Vec<Constraint<'_>> {
     let mut all: Vec<Constraint<'_>> = vec![];
     all.extend(table.primary_key.as_deref().map(Constraint::Primary));
@@ -91,7 +91,7 @@ pub fn constraints(table: &Table) -> Vec<Constraint<'_>> {
 
 pub use atoll_model::RESERVED_WORDS as RESERVED;
 
-/// A name, quoted where SQL needs it.
+/// Quotes an identifier if necessary.
 pub fn quote_ident(name: &str) -> String {
     let plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
@@ -99,7 +99,7 @@ pub fn quote_ident(name: &str) -> String {
     if plain { name.into() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// The last part of a possibly qualified, possibly quoted name.
+/// Returns the last part of a possibly qualified, possibly quoted name.
 pub fn last_name(text: &str) -> String {
     let mut part = String::new();
     let mut quoted = false;
@@ -125,17 +125,17 @@ fn list(table: &Table, ids: &[ColumnId]) -> String {
     names.join(", ")
 }
 
-/// Positions of columns as `pg_attribute.attnum` has them.
+/// Returns the `pg_attribute.attnum` of each column.
 pub fn attnums(table: &Table, ids: &[ColumnId]) -> Vec<Value> {
     ids.iter().filter_map(|id| attnum(table, *id)).map(Value::Int2).collect()
 }
 
-/// A visible column's `attnum`.
+/// Returns the `attnum` of a visible column.
 pub fn attnum(table: &Table, id: ColumnId) -> Option<i16> {
     table.columns.iter().filter(|c| !c.hidden).position(|c| c.id == id).and_then(|p| i16::try_from(p + 1).ok())
 }
 
-/// `pg_get_constraintdef`; a pretty one has fewer parentheses.
+/// Implements `pg_get_constraintdef`. `pretty` omits redundant parentheses.
 pub fn constraint_definition(catalog: &Catalog, table: &Table, constraint: &Constraint<'_>, pretty: bool) -> String {
     match constraint {
         Constraint::Check(_, expression) if pretty => format!("CHECK ({expression})"),
@@ -164,7 +164,7 @@ pub fn constraint_definition(catalog: &Catalog, table: &Table, constraint: &Cons
     }
 }
 
-/// `pg_get_indexdef`; `None`: of the primary key. A pretty one leaves the schema out.
+/// Implements `pg_get_indexdef`, for the primary key if `index` is `None`. `pretty` omits the schema.
 pub fn index_definition(table: &Table, index: Option<&Index>, pretty: bool) -> String {
     let (name, columns, unique) = match index {
         Some(index) => (index.name.as_str(), list(table, &index.columns), index.unique),
@@ -179,7 +179,7 @@ pub fn index_definition(table: &Table, index: Option<&Index>, pretty: bool) -> S
     )
 }
 
-/// `pg_get_partkeydef`
+/// Implements `pg_get_partkeydef`.
 pub fn partition_key(table: &Table) -> Option<String> {
     Some(match &table.fragmentation {
         Fragmentation::List(c) => format!("LIST ({})", list(table, &[*c])),
@@ -189,14 +189,15 @@ pub fn partition_key(table: &Table) -> Option<String> {
     })
 }
 
-/// How a table is replicated: by quorum also if it was not declared so, and all copies that serve are at replica groups.
+/// Returns a table's effective replication. It is quorum if all serving replicas are at replica groups, regardless of
+/// the declaration.
 pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
     let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).peekable();
     let lies_at_groups = sites.peek().is_some() && sites.all(|site| catalog.is_group(*site));
     if lies_at_groups { Replication::Quorum } else { table.replication.clone() }
 }
 
-/// A fragment's bounds, as `FOR VALUES …`. With `hide_values`, a placeholder stands for each value.
+/// Formats a fragment's bounds as `FOR VALUES …`. With `hide_values`, each value is replaced by a placeholder.
 pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds, hide_values: bool) -> String {
     let types: Vec<SqlType> = table.fragmentation_positions().iter().map(|p| table.columns[*p].ty.clone()).collect();
     let value = |v: &Value, at: usize| match v {
@@ -246,13 +247,13 @@ pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds, hide_va
     }
 }
 
-/// Whether a table's fragments were declared one by one.
+/// Returns true if a table's fragments were declared explicitly.
 pub fn is_declared(catalog: &Catalog, table: &Table) -> bool {
     matches!(table.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_))
         || table.fragments.iter().any(|f| matches!(catalog.names.get(&f.name), Some(NamedObject::Fragment(_))))
 }
 
-/// The name of the relation (table, view, sequence, fragment, index) with that object id.
+/// Returns the name of the relation (table, view, sequence, fragment or index) with this OID.
 pub fn relation_of(catalog: &Catalog, oid: i64) -> Option<String> {
     if let Ok(id) = u32::try_from(oid) {
         let id = RelationId(id);
@@ -273,7 +274,7 @@ pub fn relation_of(catalog: &Catalog, oid: i64) -> Option<String> {
         .map(|(table, index)| index.map_or(table.primary_key.clone().unwrap_or_default(), |i| i.name.clone()))
 }
 
-/// The index with that object id: its table, and itself unless it is the primary key.
+/// Looks up an index by OID. Returns its table, and the index or `None` for the primary key.
 pub fn index_of(catalog: &Catalog, oid: i64) -> Option<(&Table, Option<&Index>)> {
     let rest = oid.checked_sub(0x4000_0000).filter(|r| (0..0x4000_0000).contains(r))?;
     let table = catalog.tables.get(&RelationId(u32::try_from(rest / 1024).ok()?))?;
@@ -285,7 +286,7 @@ pub fn index_of(catalog: &Catalog, oid: i64) -> Option<(&Table, Option<&Index>)>
     }
 }
 
-/// The object id of the relation of that name.
+/// Returns the OID of the relation called `name`.
 pub fn oid_of(catalog: &Catalog, name: &str) -> Option<i64> {
     Some(match catalog.names.get(name)? {
         NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id) => i64::from(id.0),
@@ -297,12 +298,12 @@ pub fn oid_of(catalog: &Catalog, name: &str) -> Option<i64> {
             let table = catalog.tables.get(id)?;
             index_oid(table, table.indexes.iter().find(|i| i.name == name))
         }
-        // To PostgreSQL's catalogs it is no relation.
+        // Endpoints are not relations in PostgreSQL's catalogs.
         NamedObject::Endpoint(_) => return None,
     })
 }
 
-/// `pg_type.typmod` of a column's type.
+/// Returns the type modifier of a column's type.
 pub fn typmod(ty: &SqlType) -> i32 {
     match ty {
         SqlType::Varchar(Some(n)) | SqlType::Char(n) => i32::try_from(*n).map_or(-1, |n| n + 4),
@@ -313,7 +314,7 @@ pub fn typmod(ty: &SqlType) -> i32 {
     }
 }
 
-/// `format_type`
+/// Implements `format_type`.
 pub fn format_type(oid: i64, typmod: i64) -> String {
     let Some(ty) = u32::try_from(oid).ok().filter(|o| !matches!(o, 705 | 19 | 2205)).and_then(SqlType::from_pg_oid)
     else {

@@ -1,7 +1,8 @@
 //! `min` and `max`.
 //!
-//! Invariant: NaN is greater than every number, and infinity is one. DataFusion 55 knows that for one group and not for many, so floats go
-//! group by group; all else is DataFusion's.
+//! Invariant: NaN is greater than every number, and infinity is an ordinary value. DataFusion 55 handles this in its
+//! single-group accumulator but not in its grouped one, so floats use one accumulator per group. Everything else is
+//! delegated to DataFusion.
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;

@@ -1,6 +1,7 @@
-//! `to_char`, `to_date`, `to_timestamp`: dates and numbers by pattern.
+//! Formatting and parsing by pattern: `to_char`, `to_date` and `to_timestamp`.
 //!
-//! Invariant: a pattern's parts that PostgreSQL knows and this does not are refused by name, never copied or skipped.
+//! Invariant: a pattern element that PostgreSQL supports and Atoll does not is rejected by name, never copied or
+//! skipped.
 
 use super::datetime::{DAY, SECOND, iso_week};
 use atoll_model::text::{Interval, civil_from_days, days_from_civil};
@@ -22,7 +23,7 @@ const MONTHS: [&str; 12] = [
 ];
 const DAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
-/// Words of date patterns, longest first where one begins another.
+/// Date pattern keywords. A keyword comes before any keyword that is its prefix.
 const WORDS: [&str; 75] = [
     "Y,YYY", "YYYY", "yyyy", "YYY", "yyy", "YY", "yy", "IYYY", "iyyy", "IYY", "IY", "SSSSS", "SSSS", "HH24", "hh24",
     "HH12", "hh12", "HH", "hh", "MI", "mi", "MONTH", "Month", "month", "MON", "Mon", "mon", "MM", "mm", "MS", "ms",
@@ -37,7 +38,7 @@ enum Piece<'a> {
     Text(String),
 }
 
-/// A pattern's pieces. `TH` and `th` behind a word ask for an ordinal's ending, `FM` before it for no padding.
+/// Tokenizes a pattern. The suffix `TH` or `th` requests an ordinal ending, and the prefix `FM` suppresses padding.
 fn pieces(pattern: &str) -> Result<Vec<Piece<'_>>> {
     let mut out = vec![];
     let mut rest = pattern;
@@ -111,7 +112,7 @@ fn ordinal(number: &str, upper: bool) -> &'static str {
     }
 }
 
-/// A name in the letters that the pattern's word is in, padded to `width`.
+/// Formats a name in the letter case of the pattern keyword, padded to `width`.
 fn name(word: &str, full: &str, width: usize, fill: bool) -> String {
     let cased = if word.chars().all(char::is_uppercase) {
         full.to_uppercase()
@@ -123,7 +124,8 @@ fn name(word: &str, full: &str, width: usize, fill: bool) -> String {
     if fill { format!("{cased:<width$}") } else { cased }
 }
 
-/// A moment by a pattern: one in UTC as a zone's clocks show it, or what clocks show.
+/// Formats a timestamp by a pattern. With a `zone`, `t` is in UTC and is converted to that zone. Otherwise it is a
+/// local time.
 ///
 /// # Errors
 /// `NotSupported`.
@@ -137,7 +139,7 @@ pub fn write_moment(t: i64, zone: Option<&Zone>, pattern: &str) -> Result<String
     write(pattern, &Fields { year, month: i64::from(month), day: i64::from(day), days: Some(days), tod, ahead, called })
 }
 
-/// An interval by a pattern.
+/// Formats an interval by a pattern.
 ///
 /// # Errors
 /// `NotSupported`.
@@ -155,7 +157,7 @@ struct Fields {
     day: i64,
     days: Option<i64>,
     tod: i64,
-    /// Seconds that the clocks are ahead of UTC, and what their time is called.
+    /// The offset from UTC in seconds.
     ahead: i64,
     called: String,
 }
@@ -259,14 +261,14 @@ fn write(pattern: &str, f: &Fields) -> Result<String> {
 }
 
 fn index(n: i64, len: i64) -> usize {
-    // A remainder is not negative and below `len`.
+    // The result is in `0..len`, so the cast is lossless.
     n.rem_euclid(len) as usize
 }
 
-/// Reads a moment by a pattern.
+/// Parses a timestamp by a pattern.
 ///
 /// # Errors
-/// 22007 for text that does not fit, 22008 for fields out of range; `NotSupported`.
+/// 22007 if the text does not match, 22008 for a field that is out of range, or `NotSupported`.
 pub fn read_moment(input: &str, pattern: &str) -> Result<i64> {
     let mut rest = input;
     let (mut year, mut month, mut day, mut doy) = (None, None, None, None);
@@ -277,7 +279,7 @@ pub fn read_moment(input: &str, pattern: &str) -> Result<i64> {
     for (at, piece) in all.iter().enumerate() {
         let word = match piece {
             Piece::Text(text) => {
-                // Separators match any separator, and blanks may stand anywhere.
+                // A separator matches any separator, and spaces are allowed anywhere.
                 for c in text.chars() {
                     if let Some(next) = rest.chars().next()
                         && (next == c || (!c.is_alphanumeric() && !next.is_alphanumeric() && next != '-'))
@@ -368,7 +370,9 @@ pub fn read_moment(input: &str, pattern: &str) -> Result<i64> {
                 rest = rest.trim_start_matches(|c: char| c.is_alphabetic() || c == '.');
             }
             other => {
-                return Err(Error::unsupported(format!("format \"{other}\" when reading a date is not supported")));
+                return Err(Error::unsupported(format!(
+                    "format \"{other}\" is not supported in to_date and to_timestamp"
+                )));
             }
         }
     }
@@ -402,7 +406,7 @@ pub fn read_moment(input: &str, pattern: &str) -> Result<i64> {
     days.checked_mul(DAY).map(|d| d + (hour * 3600 + minute * 60 + second) * SECOND + micros).ok_or_else(range)
 }
 
-/// A number, given as its text, by a pattern of `9 0 . , D G S MI PL PR FM L`.
+/// Formats a number, given as text, by a pattern of `9 0 . , D G S MI PL PR FM L`.
 ///
 /// # Errors
 /// `NotSupported`.
@@ -436,7 +440,7 @@ pub fn write_number(number: &str, pattern: &str) -> Result<String> {
     let (int, frac) = digits.split_at(digits.len() - places);
     let int = int.trim_start_matches('0');
     let overflow = int.len() > whole;
-    // PostgreSQL ends at a point without digits behind it, and in the middle of a pair of signs.
+    // PostgreSQL stops at a decimal point that has no digits after it, even in the middle of a pair of signs.
     if point.is_some_and(|point| places == 0 && point + 1 < tokens.len()) {
         return Err(unsupported());
     }
@@ -547,7 +551,7 @@ pub fn write_number(number: &str, pattern: &str) -> Result<String> {
             other => out.push_str(other),
         }
     }
-    // A leading S stands right before the digits.
+    // A leading S is placed immediately before the digits.
     if tokens.first() == Some(&"S") && fill {
         let sign = out.remove(0);
         let blanks = out.len() - out.trim_start().len();

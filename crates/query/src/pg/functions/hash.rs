@@ -1,13 +1,13 @@
-//! `hashtext` and `hashtextextended`, with which programs make numbers of names for advisory locks.
+//! `hashtext` and `hashtextextended`, which applications use to derive advisory lock keys from names.
 //!
-//! Invariant: the numbers are PostgreSQL's: Bob Jenkins' lookup3 over the bytes.
+//! Invariant: the results equal PostgreSQL's, which uses Bob Jenkins' lookup3 hash over the bytes.
 
 use super::scalar::{Scalar, integer, text};
 use atoll_model::{SqlType, Value};
 
 pub(super) fn functions() -> Vec<Scalar> {
     vec![
-        // The lower half, its bits as they are.
+        // The low half of the hash, reinterpreted as signed.
         Scalar::new("hashtext", 1..=1, SqlType::Int4, |_, args| {
             Ok(Value::Int4(hash(text(&args[0]).as_bytes(), 0).1.cast_signed()))
         }),
@@ -30,9 +30,9 @@ fn mix([mut a, mut b, mut c]: [u32; 3]) -> [u32; 3] {
     [a, b, c]
 }
 
-/// Both halves of the hash.
+/// Returns the high and low halves of the hash.
 fn hash(bytes: &[u8], seed: u64) -> (u32, u32) {
-    // A length beyond 32 bits is cut, as there.
+    // As in PostgreSQL, the length is truncated to 32 bits.
     let start = 0x9e37_79b9u32.wrapping_add(bytes.len() as u32).wrapping_add(3_923_095);
     let mut state = [start; 3];
     if seed != 0 {
@@ -48,7 +48,7 @@ fn hash(bytes: &[u8], seed: u64) -> (u32, u32) {
         state = mix(state);
     }
     for (at, byte) in chunks.remainder().iter().enumerate() {
-        // The lowest byte of the last word is left to the length.
+        // The lowest byte of the last word is reserved for the length.
         let shift = if at < 8 { at % 4 } else { at % 4 + 1 } * 8;
         state[at / 4] = state[at / 4].wrapping_add(u32::from(*byte) << shift);
     }
@@ -67,7 +67,7 @@ fn hash(bytes: &[u8], seed: u64) -> (u32, u32) {
 mod tests {
     use super::*;
 
-    /// What PostgreSQL 15 gives.
+    /// The expected values come from PostgreSQL 15.
     #[test]
     fn numbers_are_postgresqls() {
         let short = |text: &str| hash(text.as_bytes(), 0).1.cast_signed();

@@ -1,4 +1,4 @@
-//! Functions of network addresses.
+//! Network address functions.
 
 use super::scalar::{Scalar, text};
 use atoll_model::text::{Inet, invalid_text};
@@ -18,14 +18,16 @@ pub(super) fn functions() -> Vec<Scalar> {
     ]
 }
 
-/// A network, which has no host's bits.
+/// Parses a `cidr` value, which must have no host bits set.
 fn cidr(given: &str) -> Result<String> {
     let address = Inet::parse(given).map_err(|_| invalid_text("cidr", given))?;
     if address.network().address != address.address {
         return Err(invalid_text("cidr", given).detail("Value has bits set to right of mask."));
     }
     if address.is_host() {
-        return Err(Error::unsupported(format!("cidr of one host, \"{given}\", is not supported")).hint("Use inet."));
+        return Err(
+            Error::unsupported(format!("single-host cidr value \"{given}\" is not supported")).hint("Use inet.")
+        );
     }
     Ok(address.to_string())
 }

@@ -1,6 +1,7 @@
-//! Arithmetic of intervals: with each other, with numbers, and with moments.
+//! Interval arithmetic with intervals, numbers and timestamps.
 //!
-//! Invariant: months, days and time stay apart, as in PostgreSQL. A moment is moved by months and days on the calendar that its zone's clocks show.
+//! Invariant: as in PostgreSQL, months, days and time are separate fields. Months and days are added to a timestamp in
+//! the local calendar of its time zone.
 
 use super::datetime::{DAY, both, days_in_month, float, moment};
 use super::scalar::{Call, Scalar, each, interval, of_interval, text};
@@ -8,7 +9,7 @@ use crate::pg::zones;
 use atoll_model::text::{Interval, civil_from_days, days_from_civil, parse_interval};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
 
-/// Lengths in microseconds.
+/// The type of interval lengths, in microseconds.
 const LENGTH: SqlType = SqlType::Numeric(Some((38, 0)));
 
 pub(super) fn functions() -> Vec<Scalar> {
@@ -34,7 +35,7 @@ pub(super) fn functions() -> Vec<Scalar> {
             }
             justify_hours(v)
         }),
-        // Days and hours of a difference, as timestamp - timestamp gives them.
+        // Implements `timestamp - timestamp`, which yields days and time.
         Scalar::new("atoll_timestamp_diff", 2..=2, SqlType::Interval, |call, args| {
             let (a, b) = both(call, args)?;
             let micros = a.checked_sub(b).ok_or_else(too_large)?;
@@ -42,19 +43,19 @@ pub(super) fn functions() -> Vec<Scalar> {
         }),
         Scalar::new("atoll_time_diff", 2..=2, SqlType::Interval, |_, args| match (&args[0], &args[1]) {
             (Value::Time(a), Value::Time(b)) => Ok(of_interval(Interval { months: 0, days: 0, micros: a - b })),
-            _ => Err(Error::internal("times expected")),
+            _ => Err(Error::internal("expected two time values")),
         }),
         Scalar::new("atoll_time_add", 2..=2, SqlType::Time(None), |_, args| match &args[0] {
             Value::Time(t) => Ok(Value::Time((t + span(&args[1]).micros % DAY).rem_euclid(DAY))),
-            _ => Err(Error::internal("a time expected")),
+            _ => Err(Error::internal("expected a time value")),
         }),
         Scalar::new("atoll_time_sub", 2..=2, SqlType::Time(None), |_, args| match &args[0] {
             Value::Time(t) => Ok(Value::Time((t - span(&args[1]).micros % DAY).rem_euclid(DAY))),
-            _ => Err(Error::internal("a time expected")),
+            _ => Err(Error::internal("expected a time value")),
         }),
         Scalar::new("atoll_date_time", 2..=2, SqlType::Timestamp(None), |call, args| match &args[1] {
             Value::Time(t) => Ok(Value::Timestamp(moment(&call.types[0], &args[0])? + t)),
-            _ => Err(Error::internal("a time expected")),
+            _ => Err(Error::internal("expected a time value")),
         }),
         Scalar::new("atoll_interval_mul", 2..=2, SqlType::Interval, |_, args| {
             scale(span(&args[0]), float(&args[1])).map(of_interval)
@@ -69,7 +70,7 @@ pub(super) fn functions() -> Vec<Scalar> {
         Scalar::new("atoll_interval_add", 2..=2, SqlType::Interval, |_, args| combine(&args[0], &args[1], 1)),
         Scalar::new("atoll_interval_sub", 2..=2, SqlType::Interval, |_, args| combine(&args[0], &args[1], -1)),
         Scalar::new("atoll_interval_length", 1..=1, LENGTH, |_, args| Ok(Value::Numeric(length(span(&args[0])), 0))),
-        // In arrays, intervals are texts.
+        // Intervals inside arrays are represented as text.
         Scalar::new("atoll_interval_lengths", 1..=1, SqlType::Array(Box::new(LENGTH)), |_, args| {
             each(&args[0], |span| parse_interval(text(span)).map(|span| Value::Numeric(length(span), 0)))
         }),
@@ -95,7 +96,7 @@ fn combine(a: &Value, b: &Value, sign: i32) -> Result<Value> {
     Ok(of_interval(Interval { months, days, micros }))
 }
 
-/// A moment moved by an interval.
+/// Adds an interval to a timestamp, or subtracts it if `sign` is negative.
 fn shift(call: &Call<'_>, args: &[Value], sign: i64) -> Result<Value> {
     let (t, by) = (moment(&call.types[0], &args[0])?, span(&args[1]));
     Ok(match call.types[0] {
@@ -104,7 +105,7 @@ fn shift(call: &Call<'_>, args: &[Value], sign: i64) -> Result<Value> {
     })
 }
 
-/// Months first (the day cut to the month's length), then days, both as the zone's clocks show them, then time.
+/// Adds the months (clamping the day to the month's length) and then the days in local time, and then the time part.
 pub(super) fn shifted(mut t: i64, by: Interval, sign: i64, zone: &Zone) -> Result<i64> {
     let out = || Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range");
     let on_day = |days: i64, local: i64| days.checked_mul(DAY).and_then(|t| t.checked_add(local.rem_euclid(DAY)));
@@ -112,7 +113,7 @@ pub(super) fn shifted(mut t: i64, by: Interval, sign: i64, zone: &Zone) -> Resul
         let local = zone.local(t);
         let (y, m, d) = civil_from_days(local.div_euclid(DAY));
         let months = y * 12 + i64::from(m) - 1 + sign * i64::from(by.months);
-        // A remainder of 12 fits.
+        // The remainder is below 12, so the cast is lossless.
         let (y, m) = (months.div_euclid(12), months.rem_euclid(12) as u32 + 1);
         let day = days_from_civil(y, m, 1) + i64::from(d).min(days_in_month(y, m)) - 1;
         t = zone.moment(on_day(day, local).ok_or_else(out)?);
@@ -124,7 +125,7 @@ pub(super) fn shifted(mut t: i64, by: Interval, sign: i64, zone: &Zone) -> Resul
     by.micros.checked_mul(sign).and_then(|micros| t.checked_add(micros)).ok_or_else(out)
 }
 
-/// `age(a, b)`: years, months and days as on a calendar.
+/// Implements `age(a, b)`: the calendar difference in years, months and days.
 fn age(a: i64, b: i64) -> Interval {
     let (late, early, sign) = if a < b { (b, a, -1) } else { (a, b, 1) };
     let fields = |t: i64| {
@@ -139,7 +140,7 @@ fn age(a: i64, b: i64) -> Interval {
         days -= 1;
     }
     while days < 0 {
-        // The month that is borrowed from is that of the earlier moment, as in PostgreSQL.
+        // As in PostgreSQL, borrow from the month of the earlier timestamp.
         days += days_in_month(y0, m0);
         months -= 1;
     }
@@ -150,7 +151,7 @@ fn age(a: i64, b: i64) -> Interval {
     }
 }
 
-/// Micros as days and the rest.
+/// Converts whole 24-hour periods to days.
 fn justify_hours(v: Interval) -> Result<Interval> {
     let days = i32::try_from(v.micros / DAY).ok().and_then(|d| d.checked_add(v.days)).ok_or_else(too_large)?;
     let mut out = Interval { months: v.months, days, micros: v.micros % DAY };
@@ -181,7 +182,7 @@ fn too_large() -> Error {
     Error::new(ErrorKind::DatetimeOverflow, "interval out of range")
 }
 
-/// `interval * factor`: fractions of months become days, fractions of days time.
+/// Implements `interval * factor`. Fractional months cascade to days, and fractional days to time.
 fn scale(v: Interval, factor: f64) -> Result<Interval> {
     let round = |x: f64| (x * 1e6).round() / 1e6;
     let months = f64::from(v.months) * factor;
@@ -209,7 +210,7 @@ fn scale(v: Interval, factor: f64) -> Result<Interval> {
     Ok(out)
 }
 
-/// The length by which intervals are compared: a month is 30 days, a day 24 hours.
+/// Returns the length used to compare intervals, counting a month as 30 days and a day as 24 hours.
 pub(super) fn length(v: Interval) -> i128 {
     (i128::from(v.months) * 30 + i128::from(v.days)) * i128::from(DAY) + i128::from(v.micros)
 }

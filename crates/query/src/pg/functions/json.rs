@@ -1,6 +1,7 @@
-//! Operators and functions of json and jsonb, which are carried as text.
+//! Operators and functions for `json` and `jsonb`, which are represented as text.
 //!
-//! Invariant: what is of type jsonb is normalised text. Values are compared by [`Json::key`], as `1` and `1.0` are equal and two texts.
+//! Invariant: a `jsonb` value is always normalised text. Values are compared by [`Json::key`], because `1` and `1.0`
+//! are equal but have different text.
 
 use super::scalar::{Call, Scalar, each, integer, shown, text};
 use crate::pg::zones;
@@ -8,7 +9,7 @@ use atoll_model::text::{DateStyle, Json, JsonKey, JsonParts, check_json, json_pa
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
 use std::collections::BTreeMap;
 
-/// The type of a part of a value.
+/// Returns the type of an extracted element, which is that of the first argument.
 fn json_of(types: &[SqlType]) -> Result<SqlType> {
     Ok(if matches!(types.first(), Some(SqlType::Json)) { SqlType::Json } else { SqlType::Jsonb })
 }
@@ -210,7 +211,7 @@ pub(super) fn functions() -> Vec<Scalar> {
     ]
 }
 
-/// The items of json_agg and jsonb_agg, each json text already, as one array.
+/// Defines a function that joins JSON texts into one array, for `json_agg` and `jsonb_agg`.
 fn joined(name: &'static str, ty: SqlType, between: &'static str) -> Scalar {
     Scalar::new(name, 1..=1, ty, |_, args| {
         let Value::Array(items) = &args[0] else { return Ok(Value::Null) };
@@ -219,7 +220,7 @@ fn joined(name: &'static str, ty: SqlType, between: &'static str) -> Scalar {
     })
 }
 
-/// A value as PostgreSQL's `to_json` writes it: arrays without blanks, json as it was given.
+/// Formats a value like PostgreSQL's `to_json`: arrays have no spaces, and JSON is copied unchanged.
 pub(crate) fn json_text(ty: &SqlType, value: &Value, zone: &Zone) -> Result<String> {
     Ok(match (ty, value) {
         (_, Value::Null) => "null".into(),
@@ -232,7 +233,7 @@ pub(crate) fn json_text(ty: &SqlType, value: &Value, zone: &Zone) -> Result<Stri
     })
 }
 
-/// `json_build_object` and `json_build_array`, with PostgreSQL's blanks.
+/// Implements `json_build_object` and `json_build_array`, with PostgreSQL's spacing.
 fn build_text(args: &[Value], call: &Call<'_>, object: bool) -> Result<Value> {
     let parts = args.iter().zip(call.types).map(|(v, t)| json_text(t, v, call.zone())).collect::<Result<Vec<_>>>()?;
     if !object {
@@ -274,7 +275,7 @@ fn strip_nulls(json: &mut Json) {
     }
 }
 
-/// Puts a value where a path leads; the last step is made if it is not there and `create`.
+/// Sets the value at `path`. If `create` is true, a missing last element is added.
 fn set(json: &mut Json, path: &[Value], new: Json, create: bool) {
     let [step, rest @ ..] = path else { return };
     match json {
@@ -309,7 +310,7 @@ fn extract_path(name: &'static str, ty: SqlType) -> Scalar {
     Scalar::new(name, 2..=16, ty, move |_, args| path(&[args[0].clone(), Value::Array(args[1..].to_vec())], as_text))
 }
 
-/// The steps of a path: an array of text, or its text form.
+/// Returns the elements of a path, given as a text array or its text form.
 fn steps(value: &Value) -> Result<Vec<Value>> {
     match value {
         Value::Array(items) => Ok(items.clone()),
@@ -345,7 +346,7 @@ fn written(json: &Json) -> Value {
     Value::Text(json.to_string())
 }
 
-/// The text of a json string.
+/// Returns the content of a JSON string.
 fn as_text(json: &Json) -> Option<&str> {
     match json {
         Json::Text(text) => Some(text),
@@ -353,7 +354,7 @@ fn as_text(json: &Json) -> Option<&str> {
     }
 }
 
-/// A part by itself as text: a string without quotes, null as NULL.
+/// Converts a JSON element to SQL text. A string is unquoted, and `null` becomes NULL.
 pub(crate) fn alone(part: &str) -> Result<Value> {
     Ok(match part {
         "null" => Value::Null,
@@ -365,7 +366,7 @@ pub(crate) fn alone(part: &str) -> Result<Value> {
     })
 }
 
-/// The elements of an array.
+/// Maps the elements of a JSON array to an SQL array.
 fn elements(json: &str, show: &dyn Fn(&str) -> Result<Value>) -> Result<Value> {
     let refuse =
         |what| Err(Error::new(ErrorKind::InvalidParameterValue, format!("cannot extract elements from {what}")));
@@ -376,7 +377,7 @@ fn elements(json: &str, show: &dyn Fn(&str) -> Result<Value>) -> Result<Value> {
     }
 }
 
-/// The members of an object.
+/// Maps the members of a JSON object to an SQL array.
 fn members(json: &str, function: &str, show: &dyn Fn(&str, &str) -> Result<Value>) -> Result<Value> {
     let refuse = |message| Err(Error::new(ErrorKind::InvalidParameterValue, message));
     match json_parts(json)? {
@@ -389,7 +390,7 @@ fn members(json: &str, function: &str, show: &dyn Fn(&str, &str) -> Result<Value
     }
 }
 
-/// Deletes what a path leads to; `at`: the number of its first step, for messages.
+/// Deletes the value at `path`. `at` is the position of its first element, for error messages.
 fn delete(json: &mut Json, path: &[Value], at: usize) -> Result<()> {
     let [step, rest @ ..] = path else { return Ok(()) };
     match json {
@@ -418,7 +419,7 @@ fn delete(json: &mut Json, path: &[Value], at: usize) -> Result<()> {
     Ok(())
 }
 
-/// A part, which stands in the text as it is: that of a `jsonb` is as normal as the whole.
+/// Converts an extracted element to a result value. An element of normalised `jsonb` text is already normalised.
 fn give(part: Option<&str>, as_text: bool) -> Result<Value> {
     match part {
         None => Ok(Value::Null),
@@ -458,7 +459,8 @@ fn path(args: &[Value], as_text: bool) -> Result<Value> {
     give(here, as_text)
 }
 
-/// jsonb's containment: objects by key, arrays as sets, and a bare scalar inside an array at the top.
+/// Implements `jsonb` containment. Objects match by key and arrays as sets, and a top-level array also contains a bare
+/// scalar.
 fn contains(whole: &Json, part: &Json, top: bool) -> bool {
     match (whole, part) {
         (Json::Object(a), Json::Object(b)) => b.iter().all(|(k, v)| a.get(k).is_some_and(|w| contains(w, v, false))),
@@ -482,12 +484,12 @@ fn to_json(ty: &SqlType, value: &Value, zone: &Zone) -> Result<Json> {
             value,
         ) => {
             let text = shown(ty, value, zone);
-            // NaN and infinity are no numbers of json.
+            // NaN and infinity are not JSON numbers, so they become strings.
             Json::parse(&text).unwrap_or(Json::Text(text))
         }
         (SqlType::Timestamp(_) | SqlType::TimestampTz(_), value) => {
             let mut text = shown(ty, value, &iso()).replacen(' ', "T", 1);
-            // ISO 8601 as most parsers take it: `+02:00`.
+            // Most ISO 8601 parsers require the minutes of an offset, as in `+02:00`.
             if zones::matters(ty) && matches!(text.bytes().rev().nth(2), Some(b'+' | b'-')) {
                 text.push_str(":00");
             }

@@ -1,6 +1,6 @@
-//! Functions that make dates and times from numbers and texts, and texts from them.
+//! Functions that construct dates and times from numbers and text, and format them as text.
 //!
-//! Invariant: a date or time that there is not is an error (22008), never another one.
+//! Invariant: a nonexistent date or time raises 22008. It is never normalized to another one.
 
 use super::datetime::{DAY, SECOND, date_of, float, moment};
 use super::scalar::{Scalar, integer, interval, shown, text};
@@ -31,7 +31,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 .ok_or_else(|| range("date", &args[..3]))?;
             let local = day * DAY + clock(&args[3], &args[4], &args[5])?;
             Ok(Value::TimestampTz(match args.get(6) {
-                // Here, unlike elsewhere, an offset counts eastwards.
+                // Unlike in other zone names, a positive offset here is east of UTC.
                 Some(zone) => match text(zone).split_at_checked(1) {
                     Some(("+", rest)) => Zone::named(&format!("-{rest}"))?.moment(local),
                     Some(("-", rest)) => Zone::named(&format!("+{rest}"))?.moment(local),

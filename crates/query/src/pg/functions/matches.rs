@@ -1,7 +1,9 @@
-//! Where a pattern matches, and how far: the `regex` crate finds the place, but takes the first of several branches and lets each quantifier decide for itself.
+//! Regular expression matching with PostgreSQL's match lengths. The `regex` crate finds where a match starts, but it
+//! prefers the first alternative and applies greediness per quantifier.
 //!
-//! Invariant: as in PostgreSQL's manual (9.7.3.5), a match begins as early as there is one, and from there it is the longest that there is, or the shortest, if the
-//! first quantifier of a pattern without branches is a reluctant one. No match overlaps another.
+//! Invariant: as in PostgreSQL's manual (9.7.3.5), a match starts at the earliest possible position and is the longest
+//! one from there. It is the shortest one if the pattern has no alternation and its first quantifier is non-greedy.
+//! Matches never overlap.
 
 use regex::Regex;
 use regex_automata::nfa::thompson::{self, pikevm};
@@ -12,53 +14,54 @@ use std::iter::Peekable;
 use std::ops::Range;
 use std::str::Chars;
 
-/// Most memory of a compiled pattern, as the `regex` crate has it.
+/// Memory limit for a compiled pattern, the same as in the `regex` crate.
 const MAX_BYTES: usize = 10 << 20;
 
 /// A compiled pattern.
 pub(super) struct Pattern {
     regex: Regex,
-    /// `None`: the crate's match is PostgreSQL's, as there is at most one choice.
+    /// `None` if the pattern has no alternation and at most one quantifier, in which case the crate's match equals
+    /// PostgreSQL's.
     ends: Option<Ends>,
 }
 
-/// Finds how far a match goes.
+/// Finds the end of a match.
 struct Ends {
     machine: pikevm::PikeVM,
     scratch: RefCell<(pikevm::Cache, Captures)>,
     shortest: bool,
 }
 
-/// A match, and its groups.
+/// A match and its capture groups.
 pub(super) struct Found<'t> {
     text: &'t str,
-    /// The first is the whole.
+    /// The group ranges. Group 0 is the whole match.
     groups: Vec<Option<Range<usize>>>,
 }
 
 impl<'t> Found<'t> {
-    /// Where it is.
+    /// Returns the byte range of the match.
     pub(super) fn place(&self) -> Range<usize> {
         self.groups.first().cloned().flatten().unwrap_or_default()
     }
 
-    /// Its groups, itself first; `None`: one that has no part in it.
+    /// Returns the groups, starting with the whole match. A group that did not participate is `None`.
     pub(super) fn groups(&self) -> impl ExactSizeIterator<Item = Option<&'t str>> {
         let text = self.text;
         self.groups.iter().map(move |group| group.clone().map(|place| &text[place]))
     }
 
-    /// One of them.
+    /// Returns one group.
     pub(super) fn group(&self, at: usize) -> Option<&'t str> {
         self.groups().nth(at).flatten()
     }
 }
 
 impl Pattern {
-    /// Compiles a pattern in the crate's syntax.
+    /// Compiles a pattern in the `regex` crate's syntax.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of why the pattern is invalid.
     pub(super) fn new(pattern: &str) -> Result<Pattern, String> {
         let regex = Regex::new(pattern).map_err(|e| e.to_string())?;
         let shape = Shape::of(pattern);
@@ -70,10 +73,10 @@ impl Pattern {
             .thompson(thompson::Config::new().nfa_size_limit(Some(MAX_BYTES)))
             .build(pattern)
             .map_err(|e| e.to_string())?;
-        // Two sets of states, each with the places of all groups.
+        // The matcher keeps two sets of states, each with the offsets of all groups.
         let nfa = machine.get_nfa();
         if nfa.states().len().saturating_mul(nfa.group_info().slot_len()) > MAX_BYTES {
-            return Err("the pattern has too many states and groups".to_owned());
+            return Err("pattern has too many states and groups".to_owned());
         }
         let scratch = RefCell::new((machine.create_cache(), machine.create_captures()));
         Ok(Pattern { regex, ends: Some(Ends { machine, scratch, shortest: shape.greedy == Some(false) }) })
@@ -83,7 +86,7 @@ impl Pattern {
         self.regex.is_match(text)
     }
 
-    /// The matches of a text from there on.
+    /// Returns the matches in `text`, starting at byte offset `from`.
     pub(super) fn matches<'t>(&self, text: &'t str, from: usize) -> impl Iterator<Item = Found<'t>> {
         let mut at = from;
         std::iter::from_fn(move || {
@@ -98,7 +101,7 @@ impl Pattern {
         })
     }
 
-    /// The groups of the match that begins there.
+    /// Returns the groups of the match that starts at `start`.
     fn groups(&self, text: &str, start: usize) -> Option<Vec<Option<Range<usize>>>> {
         let Some(ends) = &self.ends else {
             let captures = self.regex.captures_at(text, start)?;
@@ -111,12 +114,12 @@ impl Pattern {
     }
 }
 
-/// What decides how long a match is.
+/// The properties of a pattern that determine the length of a match.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Shape {
     has_branches: bool,
     quantifiers: usize,
-    /// Whether the whole wants to be long; `None`: nothing says so.
+    /// Whether the pattern as a whole is greedy. `None` if it has no preference.
     greedy: Option<bool>,
 }
 
@@ -127,7 +130,7 @@ impl Shape {
         shape
     }
 
-    /// Reads up to a closing parenthesis.
+    /// Parses up to the next closing parenthesis, and returns the greediness of that part.
     fn read(&mut self, chars: &mut Peekable<Chars<'_>>) -> Option<bool> {
         let (mut first, mut branches) = (None, false);
         while let Some(c) = chars.next() {
@@ -139,7 +142,7 @@ impl Shape {
                     continue;
                 }
                 '\\' => {
-                    // These have an argument; behind others a brace counts.
+                    // These escapes take an argument in braces. After any other, a brace starts a quantifier.
                     let has_argument = chars.next().is_some_and(|c| matches!(c, 'x' | 'b' | 'p' | 'P'));
                     if has_argument && chars.next_if_eq(&'{').is_some() {
                         chars.find(|c| *c == '}');
@@ -165,7 +168,8 @@ impl Shape {
         if branches { Some(true) } else { first }
     }
 
-    /// `None`: there is none. One that leaves no choice wants nothing.
+    /// Parses a quantifier and returns its greediness. Returns `None` if there is no quantifier, and `Some(None)` for a
+    /// fixed count.
     fn quantifier(&mut self, chars: &mut Peekable<Chars<'_>>) -> Option<Option<bool>> {
         let leaves_choice = match chars.next_if(|c| matches!(c, '*' | '+' | '?' | '{'))? {
             '{' => chars.by_ref().take_while(|c| *c != '}').filter(|c| *c == ',').count() > 0,
@@ -177,7 +181,7 @@ impl Shape {
     }
 }
 
-/// Reads what stands in brackets, which may have brackets in it.
+/// Skips a bracket expression, which may contain nested brackets.
 fn bracket(chars: &mut Peekable<Chars<'_>>) {
     let (mut depth, mut first) = (1, true);
     chars.next_if_eq(&'^');
@@ -212,7 +216,7 @@ mod tests {
             ("foo|foobar", "foobar", vec!["foobar"]),
             ("a?(ab)?", "ab", vec!["ab", ""]),
             ("(a|ab)(c|bcd)(d*)", "abcd", vec!["abcd"]),
-            // The manual's examples.
+            // Examples from PostgreSQL's manual.
             ("Y*([0-9]{1,3})", "XY1234Z", vec!["Y123", "4"]),
             ("Y*?(\\d{1,3})", "XY1234Z", vec!["Y1", "2", "3", "4"]),
             ("x.*?y.*z", "xayzbz", vec!["xayz"]),
@@ -227,7 +231,7 @@ mod tests {
         assert_eq!((found.group(0), found.group(2)), (Some("http://a/b/"), Some("a/b")));
         let two = Pattern::new("aa").expect("a pattern");
         assert_eq!(two.matches("aaaa", 1).map(|found| found.place().start).collect::<Vec<_>>(), [1]);
-        // What surrounds a match counts for its groups.
+        // The text around a match affects which groups participate.
         let either = Pattern::new("(a$)|(a)").expect("a pattern");
         let found = either.matches("ac", 0).next().expect("a match");
         assert_eq!(found.groups().collect::<Vec<_>>(), [Some("a"), None, Some("a")]);

@@ -1,7 +1,7 @@
-//! PostgreSQL's functions that DataFusion lacks or means differently.
+//! PostgreSQL functions that DataFusion lacks or defines differently.
 //!
-//! Invariant: functions here work on [`Value`]s row by row, with SQL types known from the arguments' fields, so that what
-//! they give and how they fail is PostgreSQL's; NULL in gives NULL out unless a function says otherwise.
+//! Invariant: these functions operate row by row on [`Value`]s, with SQL types taken from the argument fields, so that
+//! their results and errors match PostgreSQL's. A NULL argument yields NULL unless a function documents otherwise.
 
 mod advisory;
 mod aggregates;
@@ -33,7 +33,7 @@ mod vectors;
 
 pub(crate) use vectors::{OID, VECTOR, VectorArrays, is_vector, vectors_as_text};
 
-pub(crate) use json::{alone as json_alone, json_text};
+pub(crate) use json::{alone as json_element_to_text, json_text};
 pub use session::{SessionAccess, SessionHooks, expression_asks_session, plan_asks_session};
 
 pub(crate) use advisory::{AdvisoryCall, AdvisoryScope};
@@ -51,10 +51,10 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::planner::ExprPlanner;
 use std::sync::Arc;
 
-/// Puts the functions into a planner state whose catalog is this one.
+/// Registers the functions in a planner state that uses `catalog`.
 ///
 /// # Errors
-/// When DataFusion refuses one.
+/// Fails if DataFusion rejects a function.
 pub fn register(state: &mut SessionState, catalog: &Arc<Catalog>, who: &Identity) -> datafusion::common::Result<()> {
     let mut functions = session::functions(catalog, who);
     functions.extend(system::functions(catalog));
@@ -89,12 +89,12 @@ pub fn register(state: &mut SessionState, catalog: &Arc<Catalog>, who: &Identity
     Ok(())
 }
 
-/// Plans operators; it comes before DataFusion's own planners.
+/// Returns the operator planner. It must run before DataFusion's own planners.
 pub fn operators() -> Arc<dyn ExprPlanner> {
     Arc::new(operators::Operators)
 }
 
-/// An interval in text, as values stand for it.
+/// Parses interval text into the [`Value`] representation that functions use.
 ///
 /// # Errors
 /// 22007.
@@ -102,7 +102,7 @@ pub(crate) fn of_interval_text(text: &str) -> Result<Value> {
     atoll_model::text::parse_interval(text).map(scalar::of_interval)
 }
 
-/// The text of an interval among values.
+/// Formats an interval [`Value`] as text.
 pub(crate) fn interval_of(value: &Value) -> String {
     scalar::shown(&SqlType::Interval, value, &atoll_model::Zone::UTC)
 }

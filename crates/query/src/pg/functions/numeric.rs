@@ -1,8 +1,8 @@
-//! Arithmetic of `numeric`, rounding, and the functions of mathematics with PostgreSQL's domains.
+//! `numeric` arithmetic, rounding, and mathematical functions with PostgreSQL's domain checks.
 //!
-//! Invariant: a quotient of numerics has [`QUOTIENT_SCALE`] digits after the point, rounded half away from zero; what does not fit 38
-//! digits with them is an error (22003), never a rounded or wrapped number, and so is what they leave nothing of. A literal second
-//! argument of `round` and `trunc` is the scale of the result.
+//! Invariant: a quotient of numerics has scale [`QUOTIENT_SCALE`] and is rounded half away from zero. A result that
+//! exceeds 38 digits, or a nonzero result that would round to zero, raises 22003 instead of being rounded or wrapped. A
+//! literal second argument of `round` or `trunc` determines the scale of the result.
 
 use super::datetime::float;
 use super::powers::{self, Fixed};
@@ -12,23 +12,24 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use datafusion::arrow::datatypes::i256;
 use datafusion::common::ScalarValue;
 
-/// Digits after the point of a quotient.
+/// Scale of a quotient.
 pub const QUOTIENT_SCALE: i8 = 20;
-/// Those of roots, powers and logarithms of numerics. Of constants, so many digits count, however small the result is.
+/// Scale of roots, powers and logarithms of numerics. For constant arguments, it is the number of significant digits,
+/// however small the result.
 const POWER_SCALE: i8 = 16;
-/// The most that a numeric has.
+/// Maximum scale of a numeric.
 const MAX_SCALE: i8 = 38;
 
 pub(super) fn out_of_range() -> Error {
     Error::new(ErrorKind::NumericOutOfRange, "value out of range")
-        .detail("Computed numerics have 38 digits, of which up to 20 follow the point.")
+        .detail("Computed numeric values have at most 38 digits, of which up to 20 follow the decimal point.")
 }
 
 pub(super) fn by_zero() -> Error {
     Error::new(ErrorKind::DivisionByZero, "division by zero")
 }
 
-/// A number as unscaled digits and their scale.
+/// Returns a number's unscaled value and scale.
 fn decimal(value: &Value) -> (i128, i8) {
     match value {
         Value::Numeric(v, s) => (*v, *s),
@@ -40,7 +41,7 @@ fn ten(power: u32) -> Option<i256> {
     i256::from_i128(10).checked_pow(power)
 }
 
-/// `a / b` with so many digits, rounded half away from zero.
+/// Computes `a / b` at the given scale, rounded half away from zero.
 fn divide(a: &Value, b: &Value, scale: i8) -> Result<i128> {
     let ((a, sa), (b, sb)) = (decimal(a), decimal(b));
     if b == 0 {
@@ -49,14 +50,14 @@ fn divide(a: &Value, b: &Value, scale: i8) -> Result<i128> {
     ratio(i256::from_i128(a), i256::from_i128(b), i32::from(scale) - i32::from(sa) + i32::from(sb))
 }
 
-/// `a * b` with so many digits, rounded half away from zero.
+/// Computes `a * b` at the given scale, rounded half away from zero.
 fn multiply(a: &Value, b: &Value, scale: i8) -> Result<i128> {
     let ((a, sa), (b, sb)) = (decimal(a), decimal(b));
     let product = i256::from_i128(a).checked_mul(i256::from_i128(b)).ok_or_else(out_of_range)?;
     ratio(product, i256::ONE, i32::from(scale) - i32::from(sa) - i32::from(sb))
 }
 
-/// `n * 10^shift / d`, rounded half away from zero.
+/// Computes `n * 10^shift / d`, rounded half away from zero.
 fn ratio(mut n: i256, mut d: i256, shift: i32) -> Result<i128> {
     let by = ten(shift.unsigned_abs()).ok_or_else(out_of_range)?;
     if shift >= 0 {
@@ -78,7 +79,8 @@ fn ratio(mut n: i256, mut d: i256, shift: i32) -> Result<i128> {
     fit(q.to_i128())
 }
 
-/// The scale of a quotient of two literals, if [`QUOTIENT_SCALE`] would leave less than ten of its digits.
+/// Returns a larger scale for the quotient of two literals, if [`QUOTIENT_SCALE`] would keep fewer than ten significant
+/// digits.
 pub(super) fn scale_of_small_quotient(a: &ScalarValue, b: &ScalarValue) -> Option<i8> {
     let number = |literal: &ScalarValue| match literal {
         ScalarValue::Decimal128(Some(unscaled), _, scale) => Some(Value::Numeric(*unscaled, *scale)),
@@ -91,25 +93,25 @@ pub(super) fn scale_of_small_quotient(a: &ScalarValue, b: &ScalarValue) -> Optio
     (zeros > QUOTIENT_SCALE - 10).then(|| (zeros + POWER_SCALE).min(MAX_SCALE))
 }
 
-/// Whether the exact product has more digits behind the point than a numeric can.
+/// Returns true if the scale of the exact product exceeds the maximum.
 pub(super) fn is_product_too_fine(a: &SqlType, b: &SqlType) -> bool {
     scale_of(a) + scale_of(b) > MAX_SCALE
 }
 
 fn underflow(scale: i8) -> Error {
     Error::new(ErrorKind::NumericOutOfRange, "value out of range: underflow")
-        .detail(format!("It is smaller than what a computed numeric has {scale} digits behind the point for."))
-        .hint("Of double precision, it is a number.")
+        .detail(format!("The result is too small to represent with {scale} digits after the decimal point."))
+        .hint("Use double precision.")
 }
 
 fn fit(value: Option<i128>) -> Result<i128> {
     value.filter(|v| atoll_model::text::fits_precision(*v, 38)).ok_or_else(out_of_range)
 }
 
-/// A floating point number as a numeric: its fifteen digits, as PostgreSQL converts it.
+/// Converts a float to a numeric with 15 significant digits, as PostgreSQL does.
 pub(crate) fn from_float(value: f64, scale: i8) -> Result<i128> {
     if !value.is_finite() {
-        return Err(Error::unsupported(format!("{value} as numeric is not supported")));
+        return Err(Error::unsupported(format!("cannot convert {value} to numeric")));
     }
     let (unscaled, own) = atoll_model::text::parse_numeric_exact(&format!("{value:.14e}"))?;
     fit(rescale(unscaled, own, scale))
@@ -152,7 +154,7 @@ fn is_float(ty: &SqlType) -> bool {
     matches!(ty, SqlType::Float4 | SqlType::Float8)
 }
 
-/// Floating point for integers and floats, numeric for numerics.
+/// Returns a result type rule: `numeric` for numeric arguments, and `double precision` for integers and floats.
 fn float_or_numeric(scale: i8) -> impl Fn(&[SqlType]) -> Result<SqlType> + Send + Sync + 'static {
     move |types| {
         let numeric = types.iter().any(|t| matches!(t, SqlType::Numeric(_))) && !types.iter().any(is_float);
@@ -218,7 +220,7 @@ fn rounding(name: &'static str, kind: Rounding) -> Scalar {
     })
 }
 
-/// A function of floating point, and its like for numerics.
+/// Defines a function with a floating-point implementation and a `numeric` one.
 fn real(
     name: &'static str,
     arity: std::ops::RangeInclusive<usize>,
@@ -257,12 +259,12 @@ fn real(
     })
 }
 
-/// Whether it is a power with a whole exponent, of which PostgreSQL gives no more digits when it is small.
+/// Returns true for `power` with an integer exponent, where PostgreSQL does not add digits for small results.
 fn is_whole_power(name: &str, inputs: &[Fixed]) -> bool {
     name == "power" && inputs.get(1).is_some_and(|exponent| exponent.to_whole().is_some())
 }
 
-/// A literal that is a number, exactly.
+/// Converts a numeric literal exactly.
 fn constant(literal: &ScalarValue) -> Option<Fixed> {
     match literal {
         ScalarValue::Decimal128(Some(unscaled), _, scale) => Fixed::new(*unscaled, *scale).ok(),
@@ -299,7 +301,7 @@ fn logarithm(x: f64) -> Result<f64> {
 
 pub(super) fn functions() -> Vec<Scalar> {
     vec![
-        // A third argument is the scale.
+        // The optional third argument is the scale.
         Scalar::new("atoll_div", 2..=3, SqlType::Numeric(None), |call, args| {
             let scale = scale_of(call.result);
             divide(&args[0], &args[1], scale).map(|v| Value::Numeric(v, scale))
@@ -369,7 +371,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                     }
                     logarithm(*x).map(|x| x.ln() / divisor)
                 }
-                _ => Err(Error::internal("log takes one or two arguments")),
+                _ => Err(Error::internal("log requires one or two arguments")),
             },
             |x| match x {
                 [base, x] => powers::log(base, x),
@@ -431,7 +433,7 @@ pub(super) fn functions() -> Vec<Scalar> {
             }
             other => Ok(other.clone()),
         })
-        // Only a numeric without scale is written without zeros at its end; it cannot hold what is finer.
+        // Only an unconstrained numeric is printed without trailing zeros, and it cannot hold a larger scale.
         .returning(|types| {
             let fits = |ty: &SqlType| (1..=atoll_model::UNCONSTRAINED_SCALE).contains(&scale_of(ty));
             Ok(types.first().filter(|ty| !fits(ty)).cloned().unwrap_or(SqlType::Numeric(None)))

@@ -1,28 +1,29 @@
 //! Roots, powers and logarithms of `numeric`, in fixed-point arithmetic.
 //!
-//! Invariant: a result is the true one, rounded half away from zero to the digits asked for, or refused if it has more than 38.
+//! Invariant: a result is the exact value rounded half away from zero to the requested scale. A result with more than
+//! 38 digits is an error.
 
 use super::numeric::{by_zero, out_of_range};
 use atoll_model::{Error, ErrorKind, Result};
 use num_bigint::{BigInt, Sign};
 use std::sync::LazyLock;
 
-/// Digits behind the point while computing: a numeric has 38 on either side of it, and products need more.
+/// Working scale. A numeric can have 38 digits on either side of the decimal point, and products need more.
 const DIGITS: u32 = 100;
 
-/// 1, with so many digits.
+/// The value 1 at the working scale.
 static UNIT: LazyLock<BigInt> = LazyLock::new(|| ten(DIGITS));
 
-/// Binary digits behind the point in series, where a shift is quicker than a division. A result has 38 decimal ones, and the power of two by which
-/// that of an exponential is multiplied takes as many again.
+/// Fractional bits used in series, where shifting is faster than division. A result has 38 decimal digits, and scaling
+/// an exponential by a power of two needs as many again.
 const BITS: usize = 288;
 
 static LN_2: LazyLock<BigInt> = LazyLock::new(|| artanh(&((BigInt::from(1) << BITS) / 3)) << 1);
 
-/// Results are below 10^38, and 0 below 10^-38: no exponential of anything larger is of use.
+/// Largest useful magnitude of an exponent. Results must be below 10^38, and round to zero below 10^-38.
 const LARGEST_EXPONENT: i32 = 90;
 
-/// A number with [`DIGITS`] digits behind the point.
+/// A fixed-point number with [`DIGITS`] decimal places.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Fixed(BigInt);
 
@@ -31,14 +32,14 @@ fn ten(power: u32) -> BigInt {
 }
 
 fn negative_scale() -> Error {
-    Error::internal("a computed numeric has digits behind the point")
+    Error::internal("scale of numeric is out of range")
 }
 
 impl Fixed {
-    /// Of unscaled digits and their scale.
+    /// Creates a number from an unscaled value and its scale.
     ///
     /// # Errors
-    /// Internal: no numeric has such a scale.
+    /// `Internal` for a scale that no numeric can have.
     pub(super) fn new(unscaled: i128, scale: i8) -> Result<Fixed> {
         let behind =
             u32::try_from(scale).ok().and_then(|scale| DIGITS.checked_sub(scale)).ok_or_else(negative_scale)?;
@@ -57,7 +58,7 @@ impl Fixed {
         self.0.sign() == Sign::Minus
     }
 
-    /// The number, if it is a whole one.
+    /// Returns the number as an integer, if it has no fractional part.
     pub(super) fn to_whole(&self) -> Option<BigInt> {
         let is_whole = (&self.0 % &*UNIT).sign() == Sign::NoSign;
         is_whole.then(|| &self.0 / &*UNIT)
@@ -67,7 +68,7 @@ impl Fixed {
         Fixed(&self.0 * &other.0 / &*UNIT)
     }
 
-    /// With [`BITS`] binary digits instead.
+    /// Converts to fixed point with [`BITS`] fractional bits.
     fn to_binary(&self) -> BigInt {
         (&self.0 << BITS) / &*UNIT
     }
@@ -76,22 +77,23 @@ impl Fixed {
         Fixed((binary * &*UNIT) >> BITS)
     }
 
-    /// The divisor is not zero.
+    /// Divides by `other`, which must not be zero.
     fn over(&self, other: &Fixed) -> Fixed {
         Fixed(&self.0 * &*UNIT / &other.0)
     }
 
-    /// Behind the point, so many digits and the zeros before them, as far as a numeric has room.
+    /// Returns the scale needed for `digits` significant digits after the leading fractional zeros, capped at what a
+    /// numeric allows.
     pub(super) fn scale_of_digits(&self, digits: i8) -> i8 {
         let length = self.0.magnitude().to_str_radix(10).len();
         let zeros = if self.is_zero() { 0 } else { (DIGITS as usize).saturating_sub(length) };
         i8::try_from(zeros).map_or(37, |zeros| digits.saturating_add(zeros).min(37))
     }
 
-    /// Unscaled digits of so many behind the point.
+    /// Rounds to `scale` and returns the unscaled value.
     ///
     /// # Errors
-    /// 22003: too many digits.
+    /// 22003 if it has too many digits.
     pub(super) fn round(&self, scale: i8) -> Result<i128> {
         let dropped =
             u32::try_from(scale).ok().and_then(|scale| DIGITS.checked_sub(scale)).ok_or_else(negative_scale)?;
@@ -102,8 +104,10 @@ impl Fixed {
     }
 }
 
+/// Computes the square root.
+///
 /// # Errors
-/// 2201F.
+/// 2201F for a negative number.
 pub(super) fn sqrt(x: &Fixed) -> Result<Fixed> {
     if x.is_negative() {
         return Err(Error::new(ErrorKind::InvalidPower, "cannot take square root of a negative number"));
@@ -111,13 +115,13 @@ pub(super) fn sqrt(x: &Fixed) -> Result<Fixed> {
     Ok(Fixed((&x.0 * &*UNIT).sqrt()))
 }
 
-/// Half of the natural logarithm of `(1 + z) / (1 - z)`, in binary: the series z + z³/3 + z⁵/5 …
+/// Computes `ln((1 + z) / (1 - z)) / 2` in binary fixed point, by the series z + z³/3 + z⁵/5 …
 fn artanh(z: &BigInt) -> BigInt {
     let square: BigInt = (z * z) >> BITS;
     let (mut power, mut sum) = (z.clone(), z.clone());
     for odd in (3u32..).step_by(2) {
         power = (power * &square) >> BITS;
-        // A shift takes what is negative to -1, never to 0.
+        // Shifting a negative value converges to -1, not 0.
         if power.bits() <= 1 {
             break;
         }
@@ -126,14 +130,17 @@ fn artanh(z: &BigInt) -> BigInt {
     sum
 }
 
+/// Computes the natural logarithm.
+///
 /// # Errors
-/// 2201E.
+/// 2201E if `x` is not positive.
 pub(super) fn ln(x: &Fixed) -> Result<Fixed> {
     if x.is_zero() || x.is_negative() {
         let what = if x.is_zero() { "zero" } else { "a negative number" };
         return Err(Error::new(ErrorKind::InvalidLogarithm, format!("cannot take logarithm of {what}")));
     }
-    // x = m · 2^k with m from 3/4 to 3/2, where the series is short. What is small keeps its digits only if it is multiplied first.
+    // Write x = m · 2^k with m between 3/4 and 3/2, where the series converges quickly. Scale small values up before
+    // dividing, to preserve their digits.
     let bits = |x: &BigInt| i64::try_from(x.bits()).unwrap_or(i64::MAX);
     let mut k = bits(&x.0) - bits(&UNIT);
     let scaled = |k: i64| if k >= 0 { (&x.0 << BITS) / (&*UNIT << k) } else { (&x.0 << (-k) << BITS) / &*UNIT };
@@ -151,15 +158,17 @@ pub(super) fn ln(x: &Fixed) -> Result<Fixed> {
     Ok(Fixed::from_binary((artanh(&z) << 1) + &*LN_2 * k))
 }
 
+/// Computes the exponential function.
+///
 /// # Errors
-/// 22003.
+/// 22003 on overflow.
 pub(super) fn exp(x: &Fixed) -> Result<Fixed> {
     if *x > Fixed::whole(LARGEST_EXPONENT) {
         return Err(out_of_range());
     }
-    // What is smaller than this is zero in any scale.
+    // Any smaller exponent yields zero at every scale.
     let x = x.max(&Fixed::whole(-LARGEST_EXPONENT)).to_binary();
-    // e^x = e^r · 2^k with r around 0.
+    // e^x = e^r · 2^k, with r close to 0.
     let k = i32::try_from(&x / &*LN_2).map_err(|_| out_of_range())?;
     let r = x - &*LN_2 * k;
     // 1 + r + r²/2! + r³/3! …
@@ -175,15 +184,19 @@ pub(super) fn exp(x: &Fixed) -> Result<Fixed> {
     Ok(Fixed::from_binary(if k >= 0 { sum << k } else { sum >> -k }))
 }
 
+/// Computes the logarithm of `x` to `base`.
+///
 /// # Errors
-/// 2201E; 22012 for the base 1.
+/// 2201E if an argument is not positive, or 22012 for base 1.
 pub(super) fn log(base: &Fixed, x: &Fixed) -> Result<Fixed> {
     let (base, x) = (ln(base)?, ln(x)?);
     if base.is_zero() { Err(by_zero()) } else { Ok(x.over(&base)) }
 }
 
+/// Raises `base` to the power `exponent`.
+///
 /// # Errors
-/// 2201F, 22003.
+/// 2201F if the result is undefined or complex, or 22003 on overflow.
 pub(super) fn power(base: &Fixed, exponent: &Fixed) -> Result<Fixed> {
     let invalid = |why: &'static str| Err(Error::new(ErrorKind::InvalidPower, why));
     if base.is_zero() && exponent.is_negative() {
@@ -198,9 +211,9 @@ pub(super) fn power(base: &Fixed, exponent: &Fixed) -> Result<Fixed> {
     }
     let few = whole.as_ref().and_then(|n| i32::try_from(n).ok()).filter(|n| n.unsigned_abs() <= 38);
     let result = match few {
-        // Only these can end in a 5 behind the last digit that is asked for, which a logarithm would not hit.
+        // Multiply exactly. Only small integer powers can fall exactly on a rounding tie, which a logarithm would miss.
         Some(n) => {
-            // However small, the product can be divided by.
+            // Keep the product nonzero, so that it can be used as a divisor.
             let least = Fixed(1.into());
             let product =
                 (0..n.unsigned_abs()).fold(Fixed::whole(1), |product, _| product.times(&size).max(least.clone()));

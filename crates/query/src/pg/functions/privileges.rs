@@ -1,6 +1,7 @@
-//! `has_table_privilege` and its like, `pg_has_role`.
+//! `has_table_privilege` and related functions, and `pg_has_role`.
 //!
-//! Invariant: they answer as the statement would be answered; privileges on columns are those on their table.
+//! Invariant: the results agree with the privilege checks on actual statements. Column privileges are those of the
+//! table.
 
 use super::definitions as def;
 use super::scalar::{Scalar, integer, text};
@@ -9,10 +10,10 @@ use crate::privileges::{Identity, show};
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Securable, SqlType, Value};
 use std::sync::Arc;
 
-/// What a question is about.
+/// The object of a privilege inquiry.
 enum About {
     Object(Securable),
-    /// A table of the system: everybody reads it.
+    /// A system table, which every role can read.
     System,
 }
 
@@ -81,7 +82,8 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
     made
 }
 
-/// The role that is asked about, and the arguments behind it: without it there are `rest` of them.
+/// Returns the role to check and the remaining arguments. If there are only `rest` arguments, the role is the current
+/// user.
 fn user<'a>(catalog: &Catalog, current: &str, args: &'a [Value], rest: usize) -> Result<(Option<String>, &'a [Value])> {
     if args.len() <= rest {
         return Ok((Some(current.to_owned()), args));
@@ -102,7 +104,7 @@ fn role(catalog: &Catalog, value: &Value) -> Result<String> {
     found.cloned().ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("role with OID {oid} does not exist")))
 }
 
-/// The relation of a name or an object id; `None`: there is none with that id.
+/// Resolves a relation by name or OID. Returns `None` for an unknown OID.
 fn relation(catalog: &Catalog, value: &Value) -> Result<Option<About>> {
     let oid = match value {
         Value::Text(name) => relation_oid(catalog, name)?,
@@ -116,7 +118,7 @@ fn relation(catalog: &Catalog, value: &Value) -> Result<Option<About>> {
     if catalog.has_relation(own) {
         return Ok(Some(About::Object(Securable::Relation(own))));
     }
-    // A fragment has its table's.
+    // A fragment has the privileges of its table.
     Ok(catalog.fragment_by_id(FragmentId(id)).map(|(table, _)| About::Object(Securable::Relation(table.id))))
 }
 

@@ -1,8 +1,8 @@
-//! Regular expressions: PostgreSQL's syntax as the `regex` crate's, and the functions that take them.
+//! Regular expression functions, and the translation of PostgreSQL's syntax to that of the `regex` crate.
 //!
-//! Invariant: a pattern means here what it means in PostgreSQL (a dot matches a line's end, `\m` a word's beginning, `[` within brackets itself), or
-//! it is refused: the crate matches in linear time, so it has neither references back nor conditions on what surrounds a match. A match is as long,
-//! or as short, as PostgreSQL's ([`super::matches`]).
+//! Invariant: a pattern has its PostgreSQL meaning or is rejected. For example, a dot matches a newline, `\m` matches
+//! the start of a word, and `[` is literal inside brackets. The crate matches in linear time, so back references and
+//! lookaround are not supported. Match lengths follow PostgreSQL (see [`super::matches`]).
 
 use super::matches::{Found, Pattern};
 use super::scalar::{Scalar, integer, text};
@@ -12,13 +12,13 @@ use std::cell::RefCell;
 use std::iter::Peekable;
 use std::str::Chars;
 
-/// How a pattern is to be read.
+/// Regular expression flags.
 #[derive(Clone, Copy, Default)]
 struct Options {
     insensitive: bool,
-    /// Neither a dot nor a negated bracket matches a line's end.
+    /// A dot or negated bracket expression does not match a newline.
     within_lines: bool,
-    /// `^` and `$` match at lines' ends.
+    /// `^` and `$` also match at line boundaries.
     at_lines: bool,
     expanded: bool,
     literal: bool,
@@ -36,7 +36,7 @@ impl Options {
             'x' => self.expanded = true,
             't' => self.expanded = false,
             'q' => self.literal = true,
-            // Both are kinds of patterns that the usual one contains, but for some escapes.
+            // The basic and extended flavors are subsets of the default one, except for some escapes.
             'b' | 'e' => {}
             other => {
                 let message = format!("invalid regular expression option: \"{other}\"");
@@ -48,18 +48,18 @@ impl Options {
 }
 
 fn refused(what: &str) -> Error {
-    Error::unsupported(format!("{what} in a regular expression is not supported"))
+    Error::unsupported(format!("{what} is not supported in regular expressions"))
 }
 
 fn invalid(why: &str) -> Error {
     Error::new(ErrorKind::InvalidRegex, format!("invalid regular expression: {why}"))
 }
 
-/// A pattern in the syntax of the `regex` crate. One without anything special stays as it is, so that the planner knows it for a beginning
-/// or a whole text.
+/// Translates a pattern to the syntax of the `regex` crate. A pattern without special constructs is unchanged, so that
+/// the planner can recognize a prefix or exact match.
 ///
 /// # Errors
-/// 2201B; `NotSupported` for what the crate has not.
+/// 2201B, or `NotSupported` for constructs that the crate lacks.
 pub(crate) fn translate(pattern: &str, flags: &str) -> Result<String> {
     let mut options = Options::default();
     flags.chars().filter(|flag| *flag != 'g').try_for_each(|flag| options.take(flag))?;
@@ -112,11 +112,11 @@ impl Writer {
                     chars.next();
                     match chars.next() {
                         Some(':') => self.out.push_str("(?:"),
-                        Some('=' | '!' | '<') => return Err(refused("a condition on what surrounds a match")),
+                        Some('=' | '!' | '<') => return Err(refused("lookahead or lookbehind")),
                         _ => return Err(invalid("quantifier operand invalid")),
                     }
                 }
-                // Without a number behind it, a brace is a brace.
+                // A brace that is not followed by a digit is literal.
                 '{' if !chars.peek().is_some_and(char::is_ascii_digit) => self.out.push_str("\\{"),
                 '.' => {
                     self.dots = true;
@@ -153,7 +153,7 @@ impl Writer {
             'x' => hex(8)?,
             'u' => hex(4)?,
             'U' => hex(8)?,
-            '1'..='9' => return Err(refused("a reference back")),
+            '1'..='9' => return Err(refused("a back reference")),
             c if c.is_ascii_alphanumeric() => return Err(invalid("invalid escape \\ sequence")),
             c => regex::escape(&c.to_string()),
         };
@@ -188,7 +188,7 @@ impl Writer {
                 '\\' => self.escape(chars, true)?,
                 '[' if chars.peek() == Some(&':') => {
                     self.out.push('[');
-                    // To the end of the class's name.
+                    // Copy up to the end of the class name.
                     for c in chars.by_ref() {
                         self.out.push(c);
                         if c == ']' {
@@ -197,7 +197,7 @@ impl Writer {
                     }
                 }
                 '[' if matches!(chars.peek(), Some('.' | '=')) => return Err(refused("a collating element")),
-                // These combine sets in the crate's syntax.
+                // These are set operators in the crate's syntax.
                 ']' | '[' | '&' | '~' => self.out.extend(['\\', c]),
                 c => self.out.push(c),
             }
@@ -206,7 +206,7 @@ impl Writer {
     }
 }
 
-/// Calls a function with a compiled pattern. The last one is kept, as most calls have the same.
+/// Calls `f` with the compiled pattern. The last pattern is cached, because consecutive calls usually use the same one.
 fn matching<T>(pattern: &Value, flags: Option<&Value>, f: impl FnOnce(&Pattern) -> Result<T>) -> Result<T> {
     thread_local! {
         static LAST: RefCell<Option<(String, String, Pattern)>> = const { RefCell::new(None) };
@@ -226,14 +226,14 @@ fn matching<T>(pattern: &Value, flags: Option<&Value>, f: impl FnOnce(&Pattern) 
     })
 }
 
-/// What a match gives: its groups, or itself where it has none.
+/// Returns the capture groups of a match, or the whole match if the pattern has none.
 fn groups(found: &Found<'_>) -> Value {
     let all = found.groups();
     let own = usize::from(all.len() > 1);
     Value::Array(all.skip(own).map(|group| group.map_or(Value::Null, |text| Value::Text(text.to_owned()))).collect())
 }
 
-/// The replacement for one match: `\1` to `\9` are its groups, `\&` is all of it.
+/// Appends the replacement for one match. `\1` to `\9` are its groups, and `\&` is the whole match.
 fn expand(replacement: &str, found: &Found<'_>, out: &mut String) -> Result<()> {
     let group = |at| found.group(at).unwrap_or_default();
     let mut rest = replacement;
@@ -252,7 +252,7 @@ fn expand(replacement: &str, found: &Found<'_>, out: &mut String) -> Result<()> 
     check_value_size(out.len())
 }
 
-/// Where the nth character begins.
+/// Returns the byte offset of the 1-based character position `start`.
 fn place(whole: &str, start: i64) -> Result<usize> {
     let at = usize::try_from(start - 1).ok().filter(|_| start > 0);
     let Some(at) = at else {
@@ -266,7 +266,7 @@ fn place(whole: &str, start: i64) -> Result<usize> {
 
 fn replace(args: &[Value]) -> Result<Value> {
     let (whole, replacement) = (text(&args[0]), text(&args[2]));
-    // With a start, all further arguments are about places; else the fourth is the flags.
+    // The fourth argument is the flags if it is text, and the start position otherwise.
     let (start, nth, flags) = match &args[3..] {
         [] => (1, None, None),
         [flags @ Value::Text(_)] => (1, None, Some(flags)),
@@ -300,7 +300,7 @@ fn split(args: &[Value]) -> Result<Value> {
     matching(&args[1], args.get(2), |pattern| {
         let (mut out, mut from) = (vec![], 0);
         for found in pattern.matches(whole, 0).map(|found| found.place()) {
-            // An empty match at either end, or right behind another match, splits nothing off.
+            // An empty match at either end, or directly after another match, does not split.
             if found.is_empty() && (found.start == from || found.start == whole.len()) {
                 continue;
             }
@@ -313,7 +313,7 @@ fn split(args: &[Value]) -> Result<Value> {
     })
 }
 
-/// `substring(text FROM pattern)`: the first group, or the match.
+/// Implements `substring(text FROM pattern)`: returns the first group, or the whole match.
 pub(super) fn substring(whole: &Value, pattern: &Value) -> Result<Value> {
     matching(pattern, None, |pattern| {
         let found = pattern.matches(text(whole), 0).next().map(|found| groups(&found));
@@ -376,7 +376,7 @@ mod tests {
 
     #[test]
     fn patterns_mean_what_they_mean_in_postgresql() -> Result<()> {
-        // Answers of PostgreSQL 15.
+        // The expected results come from PostgreSQL 15.
         for (whole, pattern, matches) in [
             ("one\ntwo", "^one.two$", true),
             ("one\ntwo", "^two", false),
@@ -402,7 +402,7 @@ mod tests {
             let compiled = Pattern::new(&translate(pattern, "")?).map_err(|e| invalid(&e))?;
             assert_eq!(compiled.is_match(whole), matches, "{whole:?} ~ {pattern:?}");
         }
-        assert_eq!(translate("^abc", "")?, "^abc", "what has no dot stays as it is");
+        assert_eq!(translate("^abc", "")?, "^abc", "a pattern without a dot is unchanged");
         for refused in ["(a)\\1", "a(?=b)", "a(?!b)"] {
             assert_eq!(translate(refused, "").map_err(|e| e.kind()), Err(ErrorKind::NotSupported), "{refused}");
         }

@@ -1,4 +1,4 @@
-//! A function over [`Value`]s as DataFusion calls it.
+//! Adapts a function over [`Value`]s to DataFusion's scalar function interface.
 
 use super::sizes;
 use crate::rows;
@@ -15,18 +15,18 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// What a call sees beside its arguments.
+/// The context of a function call.
 pub struct Call<'a> {
-    /// Types of the arguments.
+    /// The argument types.
     pub types: &'a [SqlType],
-    /// The type of the result.
+    /// The result type.
     pub result: &'a SqlType,
-    /// Options, among them the session's hooks.
+    /// The configuration options, including the session hooks.
     pub options: &'a ConfigOptions,
 }
 
 impl<'a> Call<'a> {
-    /// The session's time zone.
+    /// Returns the session time zone.
     pub fn zone(&self) -> &'a Zone {
         crate::pg::zones::of(self.options)
     }
@@ -41,13 +41,13 @@ pub struct Scalar {
     name: &'static str,
     signature: Signature,
     returns: Arc<ReturnType>,
-    /// NULL for any argument gives NULL without a call.
+    /// If true, a NULL argument yields NULL without calling the body.
     strict: bool,
     body: Arc<Body>,
 }
 
 impl Scalar {
-    /// A strict, immutable function that takes `least` to `most` arguments of any type.
+    /// Creates a strict, immutable function that accepts `arity` arguments of any type.
     pub fn new(
         name: &'static str,
         arity: std::ops::RangeInclusive<usize>,
@@ -70,13 +70,13 @@ impl Scalar {
         }
     }
 
-    /// Its result's type depends on the arguments'.
+    /// Derives the result type from the argument types.
     pub fn returning(mut self, returns: impl Fn(&[SqlType]) -> Result<SqlType> + Send + Sync + 'static) -> Self {
         self.returns = Arc::new(move |types, _| returns(types));
         self
     }
 
-    /// Its result's type depends on the arguments' types, and on those arguments that are literals.
+    /// Derives the result type from the argument types and the values of literal arguments.
     pub fn returning_by_literal(
         mut self,
         returns: impl Fn(&[SqlType], &[Option<&ScalarValue>]) -> Result<SqlType> + Send + Sync + 'static,
@@ -85,19 +85,19 @@ impl Scalar {
         self
     }
 
-    /// It is called with NULLs, too.
+    /// Makes the function non-strict, so that it also receives NULL arguments.
     pub fn with_nulls(mut self) -> Self {
         self.strict = false;
         self
     }
 
-    /// Its answer is the same within a statement.
+    /// Marks the function as stable: its result is constant within a statement.
     pub fn stable(mut self) -> Self {
         self.signature.volatility = Volatility::Stable;
         self
     }
 
-    /// Its answer differs from call to call.
+    /// Marks the function as volatile: its result can differ between calls.
     pub fn volatile(mut self) -> Self {
         self.signature.volatility = Volatility::Volatile;
         self
@@ -133,7 +133,10 @@ fn types_of(fields: &[FieldRef]) -> Result<Vec<SqlType>, DataFusionError> {
         .iter()
         .map(|f| {
             SqlType::of_field(f).ok_or_else(|| {
-                external(Error::new(ErrorKind::UndefinedFunction, format!("no function takes {}", f.data_type())))
+                external(Error::new(
+                    ErrorKind::UndefinedFunction,
+                    format!("function arguments of type {} are not supported", f.data_type()),
+                ))
             })
         })
         .collect()
@@ -204,7 +207,7 @@ impl ScalarUDFImpl for Scalar {
     }
 }
 
-/// The values of an array; intervals as [`of_interval`] puts them.
+/// Converts an array to values. Intervals use the representation of [`of_interval`].
 ///
 /// # Errors
 /// `CannotCoerce`.
@@ -212,10 +215,10 @@ pub fn values(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Value>> {
     Ok(input(std::slice::from_ref(array), std::slice::from_ref(ty))?.into_iter().flatten().collect())
 }
 
-/// An array of values of a type.
+/// Builds an array from values of type `ty`.
 ///
 /// # Errors
-/// `Internal` when a value is not of the type.
+/// `Internal` if a value has a different type.
 pub fn array_of(ty: &SqlType, values: Vec<Value>) -> Result<ArrayRef> {
     if *ty == SqlType::Interval {
         let spans = values.iter().map(|v| interval(v).map(to_arrow));
@@ -226,7 +229,7 @@ pub fn array_of(ty: &SqlType, values: Vec<Value>) -> Result<ArrayRef> {
     Ok(rows::to_batch(&schema, std::slice::from_ref(ty), &rows)?.column(0).clone())
 }
 
-/// Arrays as rows of values; intervals as [`of_interval`] puts them.
+/// Converts argument arrays to rows. Intervals use the representation of [`of_interval`].
 fn input(arrays: &[ArrayRef], types: &[SqlType]) -> Result<Vec<Row>> {
     let mut arrays = arrays.to_vec();
     let mut spans = vec![];
@@ -240,7 +243,7 @@ fn input(arrays: &[ArrayRef], types: &[SqlType]) -> Result<Vec<Row>> {
     let fields: Vec<Field> =
         arrays.iter().enumerate().map(|(i, a)| Field::new(i.to_string(), a.data_type().clone(), true)).collect();
     let batch = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
-        .map_err(|e| Error::internal(format!("arguments: {e}")))?;
+        .map_err(|e| Error::internal(format!("could not build a batch of function arguments: {e}")))?;
     let mut rows = rows::from_batch(&batch, &carried)?;
     for (at, array) in spans {
         let Some(array) = array.as_primitive_opt::<IntervalMonthDayNanoType>() else { continue };
@@ -251,22 +254,22 @@ fn input(arrays: &[ArrayRef], types: &[SqlType]) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// Arrow's interval as Atoll's.
+/// Converts an Arrow interval to an [`Interval`].
 pub fn from_arrow(v: IntervalMonthDayNano) -> Interval {
     Interval { months: v.months, days: v.days, micros: v.nanoseconds / 1000 }
 }
 
-/// Atoll's interval as Arrow's; one beyond 292 years of hours is cut to that.
+/// Converts an [`Interval`] to an Arrow interval. The time part saturates at about 292 years.
 pub fn to_arrow(v: Interval) -> IntervalMonthDayNano {
     IntervalMonthDayNano::new(v.months, v.days, v.micros.saturating_mul(1000))
 }
 
-/// An interval among values: rows hold none, so it stands as an array of its parts.
+/// Represents an interval as an array of its fields, because [`Value`] has no interval variant.
 pub fn of_interval(v: Interval) -> Value {
     Value::Array(vec![Value::Int4(v.months), Value::Int4(v.days), Value::Int8(v.micros)])
 }
 
-/// The interval that [`of_interval`] put there.
+/// Decodes an interval that was encoded by [`of_interval`].
 pub fn interval(value: &Value) -> Option<Interval> {
     match value {
         Value::Array(parts) => match parts.as_slice() {
@@ -279,12 +282,12 @@ pub fn interval(value: &Value) -> Option<Interval> {
     }
 }
 
-/// An array with something else for each item that is no NULL.
+/// Applies `f` to each non-NULL element of an array.
 ///
 /// # Errors
-/// Those of `f`.
+/// Any error from `f`.
 pub fn each(array: &Value, f: impl Fn(&Value) -> Result<Value>) -> Result<Value> {
-    let Value::Array(items) = array else { return Err(Error::internal("an array expected")) };
+    let Value::Array(items) = array else { return Err(Error::internal("expected an array value")) };
     items
         .iter()
         .map(|item| if item.is_null() { Ok(Value::Null) } else { f(item) })
@@ -292,7 +295,7 @@ pub fn each(array: &Value, f: impl Fn(&Value) -> Result<Value>) -> Result<Value>
         .map(Value::Array)
 }
 
-/// The text in a value.
+/// Returns the content of a text value, or an empty string for any other value.
 pub fn text(value: &Value) -> &str {
     match value {
         Value::Text(s) => s,
@@ -300,7 +303,7 @@ pub fn text(value: &Value) -> &str {
     }
 }
 
-/// Any value as its text form in a session of this time zone.
+/// Formats any value as text in the time zone `zone`.
 pub fn shown(ty: &SqlType, value: &Value, zone: &Zone) -> String {
     if let (SqlType::Interval, Some(span)) = (ty, interval(value)) {
         return span.to_string();
@@ -308,7 +311,7 @@ pub fn shown(ty: &SqlType, value: &Value, zone: &Zone) -> String {
     atoll_model::text::to_text_in(ty, value, zone)
 }
 
-/// An integer argument.
+/// Returns the value of an integer argument.
 pub fn integer(value: &Value) -> i64 {
     value.as_i64().unwrap_or_default()
 }

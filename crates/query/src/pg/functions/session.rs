@@ -1,4 +1,4 @@
-//! Functions that look at the session: who, where, which settings, sequences.
+//! Functions that depend on the session: identity, time, settings and sequences.
 
 use super::advisory::{self, AdvisoryCall};
 use super::scalar::{Call, Scalar, integer, text};
@@ -15,99 +15,101 @@ use futures::future::BoxFuture;
 use std::fmt;
 use std::sync::Arc;
 
-/// What functions may ask of the session that runs them.
+/// The interface through which functions and system views access the current session.
 pub trait SessionAccess: Send + Sync + fmt::Debug {
-    /// `pg_backend_pid()`
+    /// Implements `pg_backend_pid()`.
     fn process_id(&self) -> i32;
-    /// `txid_current()`
+    /// Implements `txid_current()`.
     fn transaction_id(&self) -> u64;
-    /// `now()`: microseconds since 1970 at which the transaction began.
+    /// Implements `now()`: returns the transaction start time in microseconds since the Unix epoch.
     fn transaction_start(&self) -> i64;
-    /// `current_setting(…)`; `None`: there is no such setting.
+    /// Implements `current_setting(…)`. Returns `None` for an unknown setting.
     fn setting(&self, name: &str) -> Option<String>;
-    /// `set_config(…)`: gives the value as it now is.
+    /// Implements `set_config(…)`. Returns the new value.
     ///
     /// # Errors
-    /// `UndefinedObject`, `InvalidParameterValue`.
+    /// `UndefinedObject` or `InvalidParameterValue`.
     fn set_setting(&self, name: &str, value: &str, local: bool) -> Result<String>;
-    /// All settings with their values.
+    /// Returns all settings and their values.
     fn settings(&self) -> Vec<(&'static str, String)>;
-    /// Whether the session's role may read a table.
+    /// Returns true if the session's role may read a table.
     fn may_select(&self, _table: RelationId) -> bool {
         false
     }
-    /// The rows of `pg_prepared_statements`.
+    /// Returns the rows of `pg_prepared_statements`.
     fn prepared_statements(&self) -> Vec<Row>;
-    /// The rows of `pg_cursors`.
+    /// Returns the rows of `pg_cursors`.
     fn cursors(&self) -> Vec<Row>;
-    /// The sessions of this node: number, user, application, when it, its transaction and its statement began and its state changed, state, statement.
+    /// Returns one row per session on this node: process ID, user, application, session start, transaction start,
+    /// statement start, last state change, state, transaction ID and statement.
     fn sessions(&self) -> Vec<Row>;
-    /// `pg_cancel_backend(…)`: whether there is such a session.
+    /// Implements `pg_cancel_backend(…)`. Returns true if the session exists.
     ///
     /// # Errors
     /// `InsufficientPrivilege`.
     fn cancel(&self, process_id: i32) -> Result<bool>;
-    /// The rows of `atoll.statements`.
+    /// Returns the rows of `atoll.statements`.
     fn statements(&self) -> Vec<StatementTotals>;
-    /// The rows of `atoll.history`.
+    /// Returns the rows of `atoll.history`.
     fn history(&self) -> Vec<Row>;
-    /// What the requests to an endpoint have come to at this node.
+    /// Returns this node's request statistics for an endpoint.
     fn requests_to(&self, endpoint: RelationId) -> Totals;
-    /// How many statements of this node have read a copy, and how many have written it.
+    /// Returns the numbers of statements on this node that have read and written a replica.
     fn uses_of(&self, fragment: FragmentId, site: SiteId) -> [u64; 2];
-    /// The rows of `atoll.cached_answers`.
+    /// Returns the rows of `atoll.cached_answers`.
     fn cached_answers(&self) -> Vec<Row>;
-    /// `atoll.locate(…)`; may block.
+    /// Implements `atoll.locate(…)`. May block.
     fn locate(&self, table: &str, key: &[&str]) -> Result<Option<String>>;
-    /// `pg_stat_statements_reset()`
+    /// Implements `pg_stat_statements_reset()`.
     ///
     /// # Errors
     /// `InsufficientPrivilege`.
     fn forget_statements(&self) -> Result<()>;
-    /// The row of `atoll.cache`.
+    /// Returns the row of `atoll.cache`.
     fn cache(&self) -> Row;
-    /// `atoll.clear_cache()`
+    /// Implements `atoll.clear_cache()`.
     ///
     /// # Errors
     /// `InsufficientPrivilege`.
     fn clear_cache(&self) -> Result<()>;
-    /// Why a job does not get on, known by its table, if this node knows and the session may.
+    /// Returns the last error of the job identified by `table`, if this node has recorded one and the session may see
+    /// it.
     fn trouble_of(&self, table: RelationId) -> Option<String>;
-    /// Bytes that a fragment's rows take at one site.
+    /// Returns the size in bytes of one replica of a fragment.
     fn fragment_bytes(&self, table: &Table, fragment: FragmentId) -> u64;
-    /// `nextval(…)`; may block.
+    /// Implements `nextval(…)`. May block.
     ///
     /// # Errors
     /// `SequenceExhausted`.
     fn next_value(&self, sequence: &Sequence) -> Result<i64>;
-    /// `currval(…)`
+    /// Implements `currval(…)`.
     ///
     /// # Errors
     /// `NotInPrerequisiteState`.
     fn current_value(&self, sequence: &Sequence) -> Result<i64>;
-    /// `lastval()`
+    /// Implements `lastval()`.
     ///
     /// # Errors
     /// `NotInPrerequisiteState`.
     fn last_value(&self) -> Result<i64>;
-    /// `setval(…)`; may block.
+    /// Implements `setval(…)`. May block.
     ///
     /// # Errors
     /// `InvalidParameterValue`.
     fn set_value(&self, sequence: &Sequence, value: i64, called: bool) -> Result<()>;
-    /// `atoll.resolve_transaction(…)`; may block.
+    /// Implements `atoll.resolve_transaction(…)`. May block.
     ///
     /// # Errors
-    /// `InsufficientPrivilege`; those of [`Cluster::resolve`](atoll_ports::cluster::Cluster::resolve).
+    /// `InsufficientPrivilege`, or any error from [`Cluster::resolve`](atoll_ports::cluster::Cluster::resolve).
     fn resolve_transaction(&self, name: &str, commit: bool) -> Result<u64>;
-    /// `pg_advisory_lock(…)` and its kin: whether that was done.
+    /// Implements `pg_advisory_lock(…)` and related functions. Returns true if the operation succeeded.
     ///
     /// # Errors
     /// `LockTimeout`.
     fn advisory(&self, call: AdvisoryCall) -> BoxFuture<'_, Result<bool>>;
 }
 
-/// Carries the session into functions, as an extension of DataFusion's options.
+/// Passes the session to functions as a DataFusion configuration extension.
 #[derive(Clone, Debug, Default)]
 pub struct SessionHooks(pub Option<Arc<dyn SessionAccess>>);
 
@@ -118,10 +120,10 @@ pub(super) fn hooks<'c>(call: &'c Call<'_>) -> Result<&'c Arc<dyn SessionAccess>
         .extensions
         .get::<SessionHooks>()
         .and_then(|h| h.0.as_ref())
-        .ok_or_else(|| Error::unsupported("functions that look at the session cannot be used here"))
+        .ok_or_else(|| Error::unsupported("session-dependent functions cannot be used in this context"))
 }
 
-/// The functions here that ask the session's hooks.
+/// The functions that depend on the session.
 const ASKING: [&str; 30] = [
     "pg_cancel_backend",
     "pg_stat_statements_reset",
@@ -134,7 +136,7 @@ const ASKING: [&str; 30] = [
     "pg_indexes_size",
     "pg_database_size",
     "pg_tablespace_size",
-    // A subquery, which may call any of them.
+    // A subquery may call any of these functions.
     crate::read::APPLY_FUNCTION,
     "pg_backend_pid",
     "txid_current",
@@ -156,7 +158,7 @@ const ASKING: [&str; 30] = [
     "clock_timestamp",
 ];
 
-/// System views whose rows are the session's.
+/// The system views whose rows depend on the session.
 const OF_SESSION: [&str; 17] = [
     "pg_settings",
     "pg_prepared_statements",
@@ -177,7 +179,7 @@ const OF_SESSION: [&str; 17] = [
     "lost_updates",
 ];
 
-/// Whether an expression calls a function that asks the session, outside of its subqueries.
+/// Returns true if an expression calls a session-dependent function outside its subqueries.
 pub fn expression_asks_session(expr: &Expr) -> bool {
     expr.exists(|e| {
         Ok(matches!(e, Expr::ScalarFunction(f) if ASKING.contains(&f.name()) || advisory::NAMES.contains(&f.name())))
@@ -185,7 +187,7 @@ pub fn expression_asks_session(expr: &Expr) -> bool {
     .unwrap_or(true)
 }
 
-/// Whether a plan calls a function that asks the session.
+/// Returns true if a plan uses a session-dependent function or system view.
 pub fn plan_asks_session(plan: &LogicalPlan) -> bool {
     let mut asks = false;
     let walked = plan.apply_with_subqueries(|node| {
@@ -198,7 +200,7 @@ pub fn plan_asks_session(plan: &LogicalPlan) -> bool {
     asks || walked.is_err()
 }
 
-/// The version that clients compare with what they know.
+/// The version string that clients use for feature detection.
 pub const VERSION: &str = "PostgreSQL 15.0 (Atoll)";
 
 pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
@@ -313,7 +315,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
                 other => {
                     return Err(Error::new(
                         ErrorKind::InvalidParameterValue,
-                        format!("a transaction is resolved with 'commit' or 'rollback', not '{other}'"),
+                        format!("transaction outcome must be 'commit' or 'rollback', not '{other}'"),
                     ));
                 }
             };
@@ -352,7 +354,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>, who: &Identity) -> Vec<Scalar> {
     made
 }
 
-/// The sequence that a name or an oid stands for.
+/// Looks up a sequence by name or OID.
 fn sequence(catalog: &Catalog, value: &Value) -> Result<Arc<Sequence>> {
     let found = match value {
         Value::Text(name) => catalog.sequence(&super::definitions::last_name(name)),

@@ -18,10 +18,10 @@ use datafusion::logical_expr::{
 use datafusion::physical_expr::expressions::Literal;
 use std::sync::Arc;
 
-/// Most bytes that one call may read or return for a batch of rows.
+/// Maximum bytes that one call may read or return for a batch of rows.
 const MAX_BATCH_BYTES: usize = 1 << 30;
 
-/// Bytes that an array element is assumed to take at least.
+/// Assumed minimum size of an array element, in bytes.
 const ELEMENT_BYTES: usize = 8;
 
 /// Checks the bytes that a call needs for one batch.
@@ -75,7 +75,7 @@ pub(super) fn register(state: &mut SessionState) -> Result<()> {
     Ok(())
 }
 
-/// The innermost elements of an array of lists, or the array itself.
+/// Returns the innermost elements of an array of lists, or the array itself.
 fn leaves(array: &ArrayRef) -> ArrayRef {
     let Some(list) = array.as_list_opt::<i32>() else { return array.clone() };
     let (start, end) = (list.value_offsets()[0] as usize, list.value_offsets()[list.len()] as usize);
@@ -109,7 +109,7 @@ impl Arguments<'_> {
         }
     }
 
-    /// An integer, or a date, timestamp or interval in nanoseconds.
+    /// Returns an integer argument, or a date, timestamp or interval in nanoseconds.
     fn number(&self, at: usize) -> Option<i128> {
         const DAY: i128 = 86_400_000_000_000;
         let (array, row) = self.get(at)?;
@@ -128,12 +128,12 @@ impl Arguments<'_> {
         to_count(self.number(at).unwrap_or(0))
     }
 
-    /// The number of elements in an array argument.
+    /// Returns the number of elements in an array argument.
     fn elements(&self, at: usize) -> usize {
         self.get(at).map_or(0, |(array, row)| leaves(&array.slice(row, 1)).len())
     }
 
-    /// The bytes that an argument takes as an array element.
+    /// Returns the size of an argument as an array element, in bytes.
     fn element_bytes(&self, at: usize) -> usize {
         self.get(at).map_or(0, |(array, row)| bytes(&leaves(&array.slice(row, 1)))).max(ELEMENT_BYTES)
     }
@@ -150,7 +150,7 @@ enum Growth {
     Repeat,
     Pad,
     Join,
-    /// The second argument counts copies of the argument at `element`.
+    /// The second argument is the number of copies of the argument at `element`.
     Fill {
         element: usize,
     },
@@ -159,7 +159,7 @@ enum Growth {
 }
 
 impl Growth {
-    /// The approximate bytes that the function adds for one row.
+    /// Estimates the bytes that the function adds for one row.
     fn estimate(self, args: &Arguments<'_>) -> usize {
         match self {
             Growth::Replace => {
@@ -236,7 +236,8 @@ impl ScalarUDFImpl for SizeChecked {
     }
 }
 
-/// Longest delimiter of `string_agg` that is left to the memory pool, which counts only the values that are collected.
+/// Delimiters of `string_agg` up to this length are not checked separately. The memory pool counts only the collected
+/// values.
 const SHORT_DELIMITER: usize = 64;
 
 /// DataFusion's `string_agg`, with a limit on the bytes that a long delimiter adds.
@@ -245,7 +246,7 @@ struct StringAgg {
     inner: Arc<AggregateUDF>,
 }
 
-/// The delimiter's length, unless it is short.
+/// Returns the delimiter's length if it exceeds [`SHORT_DELIMITER`].
 fn long_delimiter(args: &AccumulatorArgs<'_>) -> Option<usize> {
     let delimiter = args.exprs.get(1)?.downcast_ref::<Literal>()?.value().try_as_str()??;
     (delimiter.len() > SHORT_DELIMITER).then_some(delimiter.len())

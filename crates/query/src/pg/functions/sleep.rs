@@ -1,6 +1,6 @@
 //! `pg_sleep(seconds)`.
 //!
-//! Invariant: it waits without holding a thread, so cancel and `statement_timeout` end it.
+//! Invariant: it waits asynchronously, so cancel requests and `statement_timeout` can interrupt it.
 
 use async_trait::async_trait;
 use datafusion::arrow::array::{ArrayRef, Float64Array, StringArray};
@@ -31,13 +31,13 @@ impl ScalarUDFImpl for Sleep {
         &self.signature
     }
 
-    /// PostgreSQL's `void`: an empty text.
+    /// Returns text, because PostgreSQL's `void` is represented as an empty string.
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
         Ok(DataType::Utf8)
     }
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        datafusion::common::not_impl_err!("pg_sleep() stands in a list of columns or in WHERE only")
+        datafusion::common::not_impl_err!("pg_sleep() is supported only in the select list or WHERE clause")
     }
 }
 
@@ -48,7 +48,7 @@ impl AsyncScalarUDFImpl for Sleep {
         let seconds: &Float64Array = as_float64_array(&seconds)?;
         let mut shown: Vec<Option<&str>> = Vec::with_capacity(seconds.len());
         for seconds in seconds {
-            // Negative, not a number, or more than a clock can hold: at once, or for ever.
+            // A negative value or NaN returns immediately. A value too large for a `Duration` sleeps forever.
             if let Some(seconds) = seconds.filter(|s| *s > 0.0) {
                 tokio::time::sleep(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)).await;
             }

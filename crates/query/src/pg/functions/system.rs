@@ -1,4 +1,4 @@
-//! Functions about the catalog: names and definitions by object id, sizes, privileges.
+//! Catalog information functions: names and definitions by OID, sizes and visibility.
 
 use super::definitions::{self as def, last_name};
 use super::scalar::{Scalar, integer, text};
@@ -14,7 +14,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>) -> Vec<Scalar> {
     made
 }
 
-/// The table, and the one of its fragments, that an object id or a name stands for.
+/// Resolves an OID or name to a table, and to one of its fragments if it names a fragment.
 fn stored<'c>(catalog: &'c Catalog, value: &Value) -> Result<Option<(&'c Table, Option<FragmentId>)>> {
     let oid = match value {
         Value::Text(name) => relation_oid(catalog, name)?,
@@ -28,7 +28,8 @@ fn stored<'c>(catalog: &'c Catalog, value: &Value) -> Result<Option<(&'c Table, 
     Ok(catalog.fragment_by_id(fragment).map(|(table, _)| (&**table, Some(fragment))))
 }
 
-/// Sizes of relations. Indexes lie with their table's rows: a table's size includes them, and theirs is 0.
+/// Returns the size functions. Indexes are stored with their table's rows, so a table's size includes them and their
+/// own size is 0.
 fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
     let mut made = vec![];
     for (name, arity) in [
@@ -63,7 +64,7 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
                     Value::Text(n) => s.name == *n,
                     oid => i64::from(s.id.0) == integer(oid),
                 });
-                // The members of a replica group store what is allocated to it.
+                // Data allocated to a replica group is stored on its members.
                 let is_there =
                     |at: &SiteId| site.is_some_and(|s| s.id == *at || catalog.stored_at(*at).contains(&s.id));
                 let everywhere = name == "pg_database_size";
@@ -98,7 +99,7 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
     made
 }
 
-/// A function of the catalog.
+/// Defines a stable function that reads the catalog.
 pub(super) fn of(
     catalog: &Arc<Catalog>,
     name: &'static str,
@@ -193,7 +194,7 @@ fn by_oid(catalog: &Arc<Catalog>) -> Vec<Scalar> {
         }),
         of(catalog, "pg_get_partkeydef", 1..=1, SqlType::Text, |catalog, args| {
             let table = u32::try_from(integer(&args[0])).ok().and_then(|id| catalog.tables.get(&RelationId(id)));
-            // As in `pg_class.relkind`: a table whose fragments nobody declared is shown as an ordinary one.
+            // As in `pg_class.relkind`, a table without explicitly declared fragments is shown as an ordinary table.
             let partitioned = table.filter(|t| def::is_declared(catalog, t));
             Ok(optional(partitioned.and_then(|t| def::partition_key(t))))
         }),
@@ -208,7 +209,7 @@ fn by_oid(catalog: &Arc<Catalog>) -> Vec<Scalar> {
     ]
 }
 
-/// The object id of the relation of that name, or the number that the text is.
+/// Returns the OID of the relation called `name`. A numeric string is treated as an OID.
 pub(super) fn relation_oid(catalog: &Catalog, name: &str) -> Result<i64> {
     if let Ok(oid) = name.parse() {
         return Ok(oid);
@@ -219,7 +220,7 @@ pub(super) fn relation_oid(catalog: &Catalog, name: &str) -> Result<i64> {
         .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("relation \"{name}\" does not exist")))
 }
 
-/// How `regclass` shows an object id.
+/// Formats an OID as `regclass` does.
 fn relation_name(catalog: &Catalog, oid: i64) -> String {
     if oid == 0 {
         return "-".into();
@@ -249,7 +250,7 @@ fn type_name(oid: i64) -> String {
     if oid == 0 { "-".into() } else { def::format_type(oid, -1) }
 }
 
-/// Schemas and their object ids.
+/// The schemas and their OIDs.
 const SCHEMAS: [(&str, i64); 4] = [
     ("pg_catalog", def::PG_CATALOG),
     ("public", def::PUBLIC),
@@ -270,7 +271,7 @@ fn schema_name(oid: i64) -> String {
     SCHEMAS.iter().find(|(_, o)| *o == oid).map_or_else(|| oid.to_string(), |(n, _)| (*n).into())
 }
 
-/// The pair of functions for `::reg…::oid` and `::reg…::text`.
+/// Defines the pair of functions for `::reg…::oid` and `::reg…::text`.
 fn object(
     oid: &'static str,
     name: &'static str,
@@ -316,7 +317,7 @@ fn plain() -> Vec<Scalar> {
         })
     };
     vec![
-        // There are no advisory locks, so none is held: pools call this when a connection comes back.
+        // A placeholder. `register` replaces it with the implementation in `advisory`.
         Scalar::new("pg_advisory_unlock_all", 0..=0, SqlType::Text, |_, _| Ok(Value::Text(String::new()))).stable(),
         yes("pg_table_is_visible", 1..=1),
         yes("pg_type_is_visible", 1..=1),
@@ -372,7 +373,7 @@ fn plain() -> Vec<Scalar> {
             oid => Ok(Value::Text(type_name(integer(oid)))),
         })
         .returning(regtype),
-        // Functions have no object ids here; the ones that catalogs name are those of types.
+        // Functions have no OIDs in Atoll. The catalogs reference only the I/O functions of types.
         Scalar::new("atoll_regproc", 1..=1, SqlType::Text, |_, args| match &args[0] {
             Value::Text(name) => {
                 let plain = last_name(name);
@@ -435,7 +436,7 @@ fn plain() -> Vec<Scalar> {
     ]
 }
 
-/// A bound of an array's first dimension: it has no other, and an empty array has none.
+/// Returns a bound of an array's first dimension. Returns NULL for other dimensions and for an empty array.
 fn bound(args: &[Value], of: fn(usize) -> usize) -> Value {
     match (&args[0], integer(&args[1])) {
         (Value::Array(items), 1) if !items.is_empty() => {
@@ -445,7 +446,7 @@ fn bound(args: &[Value], of: fn(usize) -> usize) -> Value {
     }
 }
 
-/// A pattern whose escape character is another, as one that escapes with the backslash.
+/// Converts a LIKE pattern with a custom escape character to one that uses the backslash.
 fn like_escape(pattern: &str, escape: &str) -> Result<Value> {
     let mut chars = escape.chars();
     let escape = chars.next();
@@ -469,12 +470,12 @@ fn like_escape(pattern: &str, escape: &str) -> Result<Value> {
     Ok(Value::Text(made))
 }
 
-/// A size as `pg_size_pretty` prints it: the next unit from ten times its size on, rounded half up.
+/// Implements `pg_size_pretty`. Switches to the next unit at ten times that unit, and rounds half up.
 fn pretty(bytes: i64) -> String {
     const UNITS: [&str; 6] = ["bytes", "kB", "MB", "GB", "TB", "PB"];
     let mut size = i128::from(bytes);
     let mut unit = 0;
-    // Half a unit of the next size is kept as an extra bit, as PostgreSQL does.
+    // As in PostgreSQL, keep one extra bit for rounding.
     let mut doubled = size * 2;
     while unit + 1 < UNITS.len() && doubled.abs() >= 20_480 - i128::from(unit > 0) {
         doubled /= 1024;

@@ -1,1 +1,1 @@
-//! Functions by example.
+//! Function tests.

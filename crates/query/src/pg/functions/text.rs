@@ -86,7 +86,7 @@ pub(super) fn functions() -> Vec<Scalar> {
             Ok(Value::Text(parts.join(text(&args[0]))))
         })
         .with_nulls(),
-        // LIKE with another escape character than the backslash, as LIKE with the backslash.
+        // Converts a LIKE pattern with a custom escape character to one that uses the backslash.
         Scalar::new("atoll_like_pattern", 2..=2, SqlType::Text, |_, args| {
             let escape = text(&args[1]).chars().next();
             let mut out = String::new();
@@ -109,7 +109,7 @@ pub(super) fn functions() -> Vec<Scalar> {
             }
             Ok(Value::Text(out))
         }),
-        // SIMILAR TO's pattern as a regular expression.
+        // Converts a SIMILAR TO pattern to a regular expression.
         Scalar::new("atoll_similar_pattern", 2..=2, SqlType::Text, |_, args| {
             let escape = text(&args[1]).chars().next();
             let mut out = String::from("^(?:");
@@ -161,7 +161,7 @@ pub(super) fn functions() -> Vec<Scalar> {
             Ok(Value::Int4(i32::try_from(n).unwrap_or(i32::MAX)))
         })
         .returning(|types| match types {
-            // A cast to text may keep the name of the type that it came from.
+            // A value cast to text may still be labelled with its original type.
             [
                 SqlType::Text
                 | SqlType::Varchar(_)
@@ -180,16 +180,16 @@ pub(super) fn functions() -> Vec<Scalar> {
         }),
         bytes("octet_length", 1),
         bytes("bit_length", 8),
-        // ARRAY(SELECT …) of no rows is an empty array.
+        // ARRAY(SELECT …) over no rows yields an empty array.
         Scalar::new("atoll_or_empty", 1..=1, SqlType::Text, |_, args| {
             Ok(if args[0].is_null() { Value::Array(vec![]) } else { args[0].clone() })
         })
         .with_nulls()
         .returning(|types| Ok(types.first().cloned().unwrap_or(SqlType::Text))),
-        // A literal array of values such as the first argument.
+        // Parses an array literal whose element type is that of the first argument.
         Scalar::new("atoll_array_like", 2..=2, SqlType::Text, |call, args| match call.result {
             SqlType::Array(item) => exact_array(call, item, text(&args[1])),
-            _ => Err(Error::internal("an array type expected")),
+            _ => Err(Error::internal("expected an array type")),
         })
         .with_nulls()
         .returning(|types| {
@@ -206,7 +206,12 @@ pub(super) fn functions() -> Vec<Scalar> {
             let bytes = match &args[0] {
                 Value::Bytea(bytes) => bytes.clone(),
                 Value::Text(t) if call.types[0] == SqlType::Text => atoll_model::text::parse_bytea(t)?,
-                _ => return Err(Error::new(ErrorKind::UndefinedFunction, "function encode takes bytea")),
+                _ => {
+                    return Err(Error::new(
+                        ErrorKind::UndefinedFunction,
+                        "first argument of function encode must be of type bytea",
+                    ));
+                }
             };
             encode(&bytes, text(&args[1])).map(Value::Text)
         }),
@@ -222,7 +227,7 @@ pub(super) fn functions() -> Vec<Scalar> {
         })
         .returning(|types| match types {
             [ty @ (SqlType::Int2 | SqlType::Int4 | SqlType::Int8)] => Ok(ty.clone()),
-            _ => Err(Error::new(ErrorKind::UndefinedFunction, "operator does not exist: ~ of this type")),
+            _ => Err(Error::new(ErrorKind::UndefinedFunction, "operator ~ does not exist for this type")),
         }),
         Scalar::new("array_length", 2..=2, SqlType::Int4, |_, args| dimension(&args[0], &args[1], |n| n)),
         Scalar::new("array_upper", 2..=2, SqlType::Int4, |_, args| dimension(&args[0], &args[1], |n| n)),
@@ -243,7 +248,7 @@ pub(super) fn functions() -> Vec<Scalar> {
     ]
 }
 
-/// The bytes of a text or bytea, times `unit`.
+/// Defines a function that returns the byte length of a text or bytea value, multiplied by `unit`.
 fn bytes(name: &'static str, unit: usize) -> Scalar {
     Scalar::new(name, 1..=1, SqlType::Int4, move |_, args| {
         let n = match &args[0] {
@@ -266,7 +271,7 @@ fn encode(bytes: &[u8], encoding: &str) -> Result<String> {
         "base64" => {
             let mut out = String::new();
             for (at, chunk) in bytes.chunks(3).enumerate() {
-                // Lines of 76 characters, as in MIME.
+                // Wrap lines at 76 characters, as in MIME.
                 if at > 0 && at % 19 == 0 {
                     out.push('\n');
                 }
@@ -308,7 +313,7 @@ fn decode(input: &str, encoding: &str) -> Result<Vec<u8>> {
                         format!("invalid symbol \"{}\" found while decoding base64 sequence", char::from(c)),
                     ));
                 };
-                // A position among 64.
+                // The position is below 64, so the cast is lossless.
                 bits = (bits << 6) | digit as u32;
                 count += 6;
                 if count >= 8 {

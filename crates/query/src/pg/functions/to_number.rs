@@ -1,10 +1,10 @@
-//! Reads a text by a number format, as PostgreSQL's `to_number` does in the locale `C`.
+//! Parses text by a number format, like PostgreSQL's `to_number` in the `C` locale.
 //!
-//! Invariant: the format says which characters count; a pattern that is not followed here is refused.
+//! Invariant: the format determines which characters are significant. Unimplemented format patterns are rejected.
 
 use atoll_model::{Error, ErrorKind, Result};
 
-/// A part of a format.
+/// An element of a number format.
 #[derive(Clone, Copy, PartialEq)]
 enum Pattern {
     Digit,
@@ -12,16 +12,16 @@ enum Pattern {
     Separator,
     Currency,
     Ordinal,
-    /// One of these signs, at this place.
+    /// One of the given sign characters, at this position.
     SignHere(&'static str),
-    /// A sign next to the digits.
+    /// A sign adjacent to the digits.
     Sign,
     /// Angle brackets around a negative number.
     Brackets,
     FillMode,
-    /// Means nothing for reading.
+    /// Has no effect on parsing.
     Ignored,
-    /// Stands for any one character.
+    /// Matches any single character.
     Text,
 }
 
@@ -45,7 +45,7 @@ const PATTERNS: [(&str, Pattern); 17] = [
     ("C", Pattern::Ignored),
 ];
 
-/// The number in a text, as a literal. An empty format gives none.
+/// Parses `text` and returns the number as a literal. Returns `None` for an empty format.
 pub(super) fn read(text: &str, format: &str) -> Result<Option<String>> {
     let patterns = patterns(format)?;
     let mut reader = Reader { rest: text, patterns: &patterns, sign: None, number: String::new() };
@@ -86,7 +86,7 @@ struct Reader<'a> {
     rest: &'a str,
     patterns: &'a [Pattern],
     sign: Option<char>,
-    /// The digits and the point that were read.
+    /// The digits and decimal point read so far.
     number: String,
 }
 
@@ -110,7 +110,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads one place of the number. Either pattern takes a digit or the point, and a sign beside it.
+    /// Reads one digit position. Both patterns accept a digit or the decimal point, and an adjacent sign.
     fn place(&mut self, pattern: Pattern) {
         self.take(|c| c == ' ');
         if self.sign.is_none() && pattern == Pattern::Digit && !self.has_digits() {
@@ -132,7 +132,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Skips a character that cannot be a part of a number.
+    /// Skips a character that cannot be part of a number.
     fn skip_filler(&mut self) {
         self.take(|c| !c.is_ascii_digit() && !".,+-".contains(c));
     }

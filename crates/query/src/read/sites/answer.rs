@@ -1,7 +1,7 @@
-//! The answer to another node's query, computed where its copies are.
+//! Executes a site query from another node against this node's replicas.
 //!
-//! Invariant: the plan means what the query says, as the plan did from which [`super::block`] has made the query; the rules and functions are the
-//! same at every node. So the answer is the one that whoever asks would have computed.
+//! Invariant: the rebuilt plan is equivalent to the plan from which [`super::block`] created the query. All nodes use
+//! the same rules and functions, so the result is the same as the requesting node would have computed.
 
 use crate::pg::functions::SUM_FUNCTION;
 use crate::read::access::Access;
@@ -37,11 +37,11 @@ use std::fmt;
 use std::sync::Arc;
 
 impl Workspace {
-    /// Begins to compute the answer to a query over copies that a branch reads: its scans have begun when this returns, and see what the branch
-    /// sees then. `size`: how large a copy is, about.
+    /// Starts executing a query over the replicas that `branch` reads. The scans have started when this returns, so
+    /// they see the branch's state at that point. `size` estimates the size of a replica.
     ///
     /// # Errors
-    /// Those of planning and of the copies' site.
+    /// Returns planning errors and errors from the replicas' site.
     pub async fn answer(
         &self,
         branch: &Arc<dyn Branch>,
@@ -72,7 +72,7 @@ fn plan(
             (Some(before), SourceJoin::Left(on)) => before.join_on(scan.build()?, JoinType::Left, terms.all(on)?)?,
         });
     }
-    let mut plan = joined.ok_or_else(|| external(Error::internal("a query of no table")))?;
+    let mut plan = joined.ok_or_else(|| external(Error::internal("site query has no source table")))?;
     plan = filtered(plan, terms.all(&query.filter)?)?;
     if let Some(keys) = &query.group {
         let values = found(query, |e| matches!(e, SiteExpr::Aggregate { .. }));
@@ -86,13 +86,13 @@ fn plan(
         plan = filtered(plan, terms.all(&query.having)?)?;
     }
     let windows = found(query, |e| matches!(e, SiteExpr::Window { .. }));
-    // One by one: DataFusion takes it that those of one node sort their rows alike.
+    // Add one node per function, because DataFusion assumes that all window functions in a node use the same ordering.
     for window in terms.named("window", &windows)? {
         plan = plan.window([window])?;
     }
     terms.know("window", &windows);
     if !query.order.is_empty() {
-        // Not by the builder, which takes a key that is also a condition for a column.
+        // Bypass the builder, which mistakes a sort key that is also a condition for a column.
         let sort = Sort { expr: terms.order(&query.order)?, input: Arc::new(plan.build()?), fetch: None };
         plan = LogicalPlanBuilder::from(LogicalPlan::Sort(sort));
     }
@@ -103,7 +103,7 @@ fn plan(
     let outputs = query.outputs.iter().map(|output| Ok(terms.expr(&output.expr)?.alias(&output.name)));
     let mut outputs = outputs.collect::<Result<Vec<_>>>()?;
     if outputs.is_empty() {
-        // Only the number of rows counts: nobody looks at this.
+        // Only the row count matters, so the value is never read.
         outputs.push(lit(true).alias("row"));
     }
     plan.project(outputs)?.build()
@@ -116,7 +116,7 @@ fn filtered(plan: LogicalPlanBuilder, conditions: Vec<Expr>) -> Result<LogicalPl
     }
 }
 
-/// The different expressions of a kind in what a query does after grouping.
+/// Collects the distinct matching subexpressions from the query's outputs, HAVING and ORDER BY.
 fn found(query: &SiteQuery, is: fn(&SiteExpr) -> bool) -> Vec<SiteExpr> {
     fn look(expr: &SiteExpr, is: fn(&SiteExpr) -> bool, found: &mut Vec<SiteExpr>) {
         if !is(expr) {
@@ -136,10 +136,10 @@ fn source_name(at: usize) -> TableReference {
     TableReference::bare(format!("s{at}"))
 }
 
-/// Expressions of a query as those of the plan so far.
+/// Translates site query expressions into expressions over the plan built so far.
 struct Terms<'a> {
     sources: &'a [Source],
-    /// What the plan has computed, and under which name.
+    /// Expressions that the plan has already computed, each with its output column.
     known: Vec<(SiteExpr, Expr)>,
 }
 
@@ -148,7 +148,7 @@ impl Terms<'_> {
         exprs.iter().enumerate().map(|(at, expr)| Ok(self.expr(expr)?.alias(format!("{word} {at}")))).collect()
     }
 
-    /// What [`Terms::named`] gave is part of the plan now.
+    /// Records that the plan now computes the expressions returned by [`Terms::named`].
     fn know(&mut self, word: &str, exprs: &[SiteExpr]) {
         let column = |at: usize| Expr::Column(Column::new_unqualified(format!("{word} {at}")));
         self.known.extend(exprs.iter().enumerate().map(|(at, expr)| (expr.clone(), column(at))));
@@ -169,7 +169,8 @@ impl Terms<'_> {
         Ok(match expr {
             SiteExpr::Column { source, position, .. } => {
                 let column = self.sources.get(*source).and_then(|s| s.replica.table.columns.get(*position));
-                let column = column.ok_or_else(|| external(Error::internal("a column of no source of the query")))?;
+                let column =
+                    column.ok_or_else(|| external(Error::internal("site query references an unknown column")))?;
                 Expr::Column(Column::new(Some(source_name(*source)), &column.name))
             }
             SiteExpr::Value(ty, value) => Expr::Literal(rows::to_scalar(ty, value).map_err(external)?, None),
@@ -216,7 +217,7 @@ impl Terms<'_> {
                         Expr::from(WindowCall::new(function, self.argument(argument.as_deref())?))
                     }
                 };
-                // SQL's own: all rows, or those up to the last peer of this one.
+                // SQL's default frame: all rows without ORDER BY, otherwise up to the current row's last peer.
                 let frame = WindowFrame::new((!order.is_empty()).then_some(false));
                 call.partition_by(self.all(partition)?).order_by(self.order(order)?).window_frame(frame).build()?
             }
@@ -250,7 +251,7 @@ fn comparison(how: Comparison) -> Operator {
     }
 }
 
-/// Copies of one table, as DataFusion sees them.
+/// A DataFusion table provider over replicas of one table.
 pub(super) struct Copies {
     branch: Arc<dyn Branch>,
     copies: Arc<[Replica]>,
@@ -275,7 +276,7 @@ impl Copies {
         &self.copies[0].table
     }
 
-    /// Rows that a scan reads.
+    /// Returns the estimated number of rows that a scan reads.
     pub(super) fn rows(&self, scan: &TableScan) -> u64 {
         rows_found(self.table(), scan, self.sizes.iter().map(|size| size.rows).sum())
     }

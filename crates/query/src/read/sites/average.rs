@@ -1,6 +1,7 @@
-//! An average from a sum and a count that sites have computed.
+//! Computes an average from the sums and counts returned by sites.
 //!
-//! Invariant: it is what DataFusion's `avg` gives over the same values: of decimals, the sum with four more digits, divided and cut off.
+//! Invariant: the result equals DataFusion's `avg` over the same values. For decimals, the sum is scaled by four extra
+//! digits, divided, and truncated.
 
 use crate::read::error::external;
 use atoll_model::{Error, ErrorKind};
@@ -12,7 +13,7 @@ use datafusion::logical_expr::{
 };
 use std::sync::{Arc, LazyLock};
 
-/// Digits that an average of decimals has more than they.
+/// Number of fractional digits that a decimal average adds to its input's scale.
 const MORE_DIGITS: i8 = 4;
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -23,7 +24,7 @@ struct Average {
 static AVERAGE: LazyLock<Arc<ScalarUDF>> =
     LazyLock::new(|| Arc::new(ScalarUDF::from(Average { signature: Signature::any(2, Volatility::Immutable) })));
 
-/// The average of values with this sum, of type `numeric` or `float8`, and this count, of type `int8`.
+/// Returns the average for a sum (`numeric` or `float8`) and a count (`int8`).
 pub(super) fn average(sum: Expr, count: Expr) -> Expr {
     AVERAGE.call(vec![sum, count])
 }
@@ -49,7 +50,7 @@ impl ScalarUDFImpl for Average {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let [sum, count] = args.args.as_slice() else {
-            return Err(external(Error::internal("an average of other than a sum and a count")));
+            return Err(external(Error::internal("function average_of_parts requires a sum and a count")));
         };
         let (sum, count) = (sum.to_array(args.number_rows)?, count.to_array(args.number_rows)?);
         let counts = count.as_primitive::<Int64Type>();
@@ -63,7 +64,10 @@ impl ScalarUDFImpl for Average {
                     let Some(count) = counted(at).filter(|_| !sums.is_null(at)) else { return Ok(None) };
                     let scaled = sums.value(at).checked_mul(factor);
                     let scaled = scaled.ok_or_else(|| {
-                        external(Error::new(ErrorKind::NumericOutOfRange, "the sum of an average is out of range"))
+                        external(Error::new(
+                            ErrorKind::NumericOutOfRange,
+                            "intermediate sum of average is out of range",
+                        ))
                     })?;
                     Ok(Some(scaled / i128::from(count)))
                 };

@@ -1,6 +1,6 @@
-//! Parts of a localized plan as one query of one site.
+//! Converts part of a localized plan into a single query for one site.
 //!
-//! Invariant: the query's answer has one column for each column of the plan, in its order, and the rows of the plan.
+//! Invariant: the query returns the plan's rows, with one column for each column of the plan, in the same order.
 
 use super::expr::{Reason, Scope, compare, is_key};
 use crate::read::localize::table_of;
@@ -12,21 +12,21 @@ use datafusion::logical_expr::expr::Sort as SortExpr;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Aggregate, Distinct, Expr, Filter, Join, JoinType, LogicalPlan, TableScan, Window};
 
-/// A query in the making.
+/// A site query under construction.
 #[derive(Clone)]
 pub(super) struct Block {
-    /// Where it runs.
+    /// The site that runs the query.
     pub(super) site: SiteId,
     query: SiteQuery,
-    /// For each column of the plan, what it is.
+    /// The expression for each column of the plan.
     columns: Vec<SiteExpr>,
 }
 
 impl Block {
-    /// The query that stands for a plan.
+    /// Converts a plan into a query block.
     ///
     /// # Errors
-    /// Why there is none.
+    /// Returns the reason why the plan cannot be pushed down.
     pub(super) fn of(plan: &LogicalPlan) -> Result<Block, Reason> {
         match plan {
             LogicalPlan::TableScan(scan) => Self::scan(scan),
@@ -85,7 +85,7 @@ impl Block {
         self.query.group.is_some()
     }
 
-    /// Whether a column's value depends on other rows: fewer rows would change it.
+    /// Returns true if a column contains a window function, whose value would change if rows were removed.
     fn windowed(&self) -> bool {
         self.columns.iter().any(SiteExpr::has_window)
     }
@@ -97,10 +97,10 @@ impl Block {
         Ok(self)
     }
 
-    /// Adds a condition on the rows.
+    /// Adds a WHERE or HAVING condition.
     ///
     /// # Errors
-    /// Why it cannot be asked at the site; the block is as it was.
+    /// Returns the reason why the site cannot evaluate the condition. The block is then unchanged.
     pub(super) fn require(&mut self, schema: &DFSchema, condition: &Expr) -> Result<(), Reason> {
         if self.windowed() {
             return Err("a condition on what windows gave".into());
@@ -182,7 +182,8 @@ impl Block {
                 if right.query.sources.len() == 1 {
                     SourceJoin::Inner(on)
                 } else {
-                    // They may be about any of the sources that come now, of which the first comes first.
+                    // The conditions may reference any of the right side's sources, so they cannot be attached to the
+                    // first one.
                     self.query.filter.extend(on);
                     SourceJoin::Inner(vec![])
                 }
@@ -210,28 +211,29 @@ impl Block {
         Ok(self)
     }
 
-    /// Puts the answer into an order, and cuts it off.
+    /// Sets the query's ORDER BY and LIMIT.
     ///
     /// # Errors
-    /// Why it cannot be done at the site; then the block is as it was.
+    /// Returns the reason why the site cannot sort. The block is then unchanged.
     pub(super) fn sort(&mut self, schema: &DFSchema, keys: &[SortExpr], fetch: Option<usize>) -> Result<(), Reason> {
         self.query.order = Scope { schema, columns: &self.columns }.order(keys)?;
         self.query.limit = fetch.map(|n| n as u64);
         Ok(())
     }
 
-    /// Cuts the answer off.
+    /// Limits the number of result rows.
     pub(super) fn limit(&mut self, rows: usize) {
         let rows = rows as u64;
         self.query.limit = Some(self.query.limit.map_or(rows, |limit| limit.min(rows)));
     }
 
-    /// Rows of the sources, as estimates tell, and conditions on them.
+    /// Returns the inputs for row estimation: the sources, whether there is a filter, the limit, and the grouping keys.
     pub(super) fn shape(&self) -> (&[Source], bool, Option<u64>, &Option<Vec<SiteExpr>>) {
         (&self.query.sources, !self.query.filter.is_empty(), self.query.limit, &self.query.group)
     }
 
-    /// For each key of the order, the column that it is; `None`: it is none.
+    /// Returns the output column, `descending` and `nulls_first` for each sort key. Returns `None` if a key is not an
+    /// output column.
     pub(super) fn order_columns(&self) -> Option<Vec<(usize, bool, bool)>> {
         let column = |key: &SortKey| {
             let at = self.columns.iter().position(|c| *c == key.expr)?;
@@ -240,10 +242,10 @@ impl Block {
         self.query.order.iter().map(column).collect()
     }
 
-    /// The whole query.
+    /// Builds the complete query.
     ///
     /// # Errors
-    /// `Reason`: a column's type cannot be told.
+    /// Returns a `Reason` if a column's type cannot be determined.
     pub(super) fn finish(mut self, schema: &DFSchema) -> Result<SiteQuery, Reason> {
         for (at, (expr, field)) in self.columns.into_iter().zip(schema.fields()).enumerate() {
             let ty = match &expr {
@@ -256,7 +258,7 @@ impl Block {
     }
 }
 
-/// An expression over sources that have moved behind others.
+/// Adds `shift` to the source indexes in an expression, for sources that are appended after others.
 fn moved(expr: &SiteExpr, shift: usize) -> SiteExpr {
     let one = |e: &SiteExpr| Box::new(moved(e, shift));
     let all = |list: &[SiteExpr]| list.iter().map(|e| moved(e, shift)).collect::<Vec<_>>();

@@ -1,7 +1,8 @@
-//! Expressions that mean the same at every site.
+//! Translates expressions that have the same semantics at every site.
 //!
-//! Invariant: what is translated has one value whatever engine computes it: comparisons of types that all engines order alike (text by
-//! its bytes), exact arithmetic, three-valued logic. Everything else has a reason why it stays in the engine.
+//! Invariant: a translated expression has the same value in every engine. This covers comparisons of types that all
+//! engines order identically (text by bytes), exact arithmetic, and three-valued logic. Anything else is evaluated
+//! locally, with a recorded reason.
 
 use crate::rows;
 use atoll_model::{SqlType, Value};
@@ -13,16 +14,16 @@ use datafusion::logical_expr::{
     BinaryExpr, Case, Cast, Expr, ExprSchemable, Operator, WindowFrame, WindowFrameBound, WindowFrameUnits,
 };
 
-/// Why something is not handed down.
+/// The reason why an operation is not pushed down.
 pub(super) type Reason = String;
 
-/// The columns that expressions over a plan see, as what they are in terms of the sources.
+/// The input columns of an expression, each mapped to an expression over the query's sources.
 pub(super) struct Scope<'a> {
     pub(super) schema: &'a DFSchema,
     pub(super) columns: &'a [SiteExpr],
 }
 
-/// Types whose values all engines compare alike.
+/// Returns true if all engines compare values of this type identically.
 pub(super) fn comparable(ty: &SqlType) -> bool {
     match ty {
         SqlType::Bool
@@ -40,14 +41,14 @@ pub(super) fn comparable(ty: &SqlType) -> bool {
         | SqlType::Timestamp(_)
         | SqlType::TimestampTz(_)
         | SqlType::Uuid => true,
-        // Padding; documents that are equal and written otherwise; lists.
+        // Comparison of these types depends on padding, normalization or element order.
         SqlType::Char(_) | SqlType::Json | SqlType::Jsonb | SqlType::Array(_) | SqlType::Interval | SqlType::Inet => {
             false
         }
     }
 }
 
-/// Whether all engines find rows alike by it.
+/// Returns true if all engines group and partition rows identically by this expression.
 pub(super) fn is_key(expr: &SiteExpr) -> bool {
     let float = matches!(expr.ty(), SqlType::Float4 | SqlType::Float8);
     comparable(&expr.ty()) && !float && !matches!(expr, SiteExpr::Value(..))
@@ -69,7 +70,7 @@ pub(super) fn textual(ty: &SqlType) -> bool {
 }
 
 impl Scope<'_> {
-    /// An expression without aggregates.
+    /// Translates an expression that contains no aggregates.
     pub(super) fn expr(&self, expr: &Expr) -> Result<SiteExpr, Reason> {
         let boxed = |e: &Expr| self.expr(e).map(Box::new);
         Ok(match expr {
@@ -157,7 +158,7 @@ impl Scope<'_> {
     fn arithmetic(&self, how: Arithmetic, left: &Expr, right: &Expr, whole: &Expr) -> Result<SiteExpr, Reason> {
         let (left, right, ty) = (self.expr(left)?, self.expr(right)?, self.ty(whole)?);
         let exact = |ty: &SqlType| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Numeric(_));
-        // Moments and spans of time, floating point: engines round differently.
+        // Engines round timestamps, intervals and floating-point numbers differently.
         if !exact(&left.ty()) || !exact(&right.ty()) || !exact(&ty) {
             return Err(format!("arithmetic on {} and {}", left.ty(), right.ty()));
         }
@@ -194,7 +195,7 @@ impl Scope<'_> {
         SqlType::of_field(&field).ok_or_else(|| format!("values of {}", field.data_type()))
     }
 
-    /// An aggregate.
+    /// Translates an aggregate call.
     pub(super) fn aggregate(&self, expr: &Expr) -> Result<SiteExpr, Reason> {
         let Expr::AggregateFunction(AggregateFunction { func, params }) = unaliased(expr) else {
             return Err("an aggregate of another form".into());
@@ -207,7 +208,7 @@ impl Scope<'_> {
         Ok(SiteExpr::Aggregate { function, argument, distinct, ty: self.ty(expr)? })
     }
 
-    /// An aggregate and its argument.
+    /// Translates an aggregate's function name and argument.
     fn aggregated(
         &self,
         name: &str,
@@ -223,7 +224,7 @@ impl Scope<'_> {
         let fits = match (function, argument.as_ref().map(SiteExpr::ty)) {
             (_, None) => true,
             (Aggregate::Count, Some(ty)) => !distinct || comparable(&ty),
-            // A sum of floating point numbers depends on the order, in one engine as in several.
+            // Floating-point sums are allowed, because they depend on row order even within one engine.
             (Aggregate::Sum, Some(ty)) => number(&ty) && !distinct,
             (Aggregate::Min | Aggregate::Max, Some(ty)) => {
                 comparable(&ty) && !matches!(ty, SqlType::Bool | SqlType::Uuid | SqlType::Bytea)
@@ -234,7 +235,7 @@ impl Scope<'_> {
             return Err(format!("{name} of this type"));
         }
         let argument = match (function, argument) {
-            // What is summed as numeric need not be one before.
+            // An integer argument does not need its cast to numeric.
             (Aggregate::Sum | Aggregate::Count, Some(SiteExpr::Widen(inner, SqlType::Numeric(_))))
                 if integer(&inner.ty()) =>
             {
@@ -245,7 +246,7 @@ impl Scope<'_> {
         Ok((function, argument))
     }
 
-    /// A window function.
+    /// Translates a window function call.
     pub(super) fn window(&self, expr: &Expr) -> Result<SiteExpr, Reason> {
         let Expr::WindowFunction(call) = unaliased(expr) else { return Err("a window of another form".into()) };
         let (name, params) = (call.fun.name(), &call.params);
@@ -268,7 +269,8 @@ impl Scope<'_> {
                 let exact = match (function, argument.as_ref().map(|a| a.ty())) {
                     (Aggregate::Count, _) => true,
                     (_, None) | (Aggregate::Every | Aggregate::Any, _) => false,
-                    // As it goes on, the sum of what was there before may be rounded otherwise; the least of texts is by a collation.
+                    // A running sum of floats may be rounded differently, and the minimum or maximum of text depends on
+                    // the collation.
                     (Aggregate::Sum | Aggregate::Min | Aggregate::Max, Some(ty)) => {
                         integer(&ty) || matches!(ty, SqlType::Numeric(_))
                     }
@@ -282,7 +284,7 @@ impl Scope<'_> {
         Ok(SiteExpr::Window { function, partition, order, ty: self.ty(expr)? })
     }
 
-    /// An order of rows. Constants order nothing.
+    /// Translates sort keys. Constant keys are dropped.
     pub(super) fn order(&self, keys: &[Sort]) -> Result<Vec<SortKey>, Reason> {
         let mut order = vec![];
         for key in keys {
@@ -298,7 +300,7 @@ impl Scope<'_> {
     }
 }
 
-/// Whether a frame is the one that a window without an order, or with one, has by default.
+/// Returns true if `frame` is the default frame for a window with or without ORDER BY.
 fn is_default(frame: &WindowFrame, unordered: bool) -> bool {
     let to_the_end = matches!(&frame.end_bound, WindowFrameBound::Following(by) if by.is_null());
     let to_the_peers =
@@ -307,7 +309,7 @@ fn is_default(frame: &WindowFrame, unordered: bool) -> bool {
     from_the_beginning && if unordered { to_the_end || to_the_peers } else { to_the_peers }
 }
 
-/// The aggregate of a name.
+/// Returns the site aggregate for a DataFusion function name.
 pub(super) fn function(name: &str) -> Option<Aggregate> {
     Some(match name {
         "count" => Aggregate::Count,
@@ -320,7 +322,7 @@ pub(super) fn function(name: &str) -> Option<Aggregate> {
     })
 }
 
-/// What stands under aliases.
+/// Strips aliases from an expression.
 pub(super) fn unaliased(expr: &Expr) -> &Expr {
     match expr {
         Expr::Alias(alias) => unaliased(&alias.expr),
@@ -336,14 +338,14 @@ fn value_field(value: &ScalarValue) -> datafusion::arrow::datatypes::Field {
     datafusion::arrow::datatypes::Field::new("", value.data_type(), true)
 }
 
-/// A constant, of a type that it is known to have.
+/// Translates a constant. `ty` is its SQL type, if known.
 pub(super) fn constant(value: &ScalarValue, ty: Option<SqlType>) -> Result<SiteExpr, Reason> {
     let carried = value.data_type();
     if carried == DataType::Null {
         return Err("a NULL of no type".into());
     }
     let ty = ty.or_else(|| SqlType::of_arrow(&carried)).ok_or_else(|| format!("constants of {carried}"))?;
-    // A constant has the digits that it has: the site need not round it.
+    // Drop the fractional-seconds precision, so that the site does not round the constant.
     let ty = ty.without_second_digits();
     let array = value.to_array().map_err(|e| e.to_string())?;
     let value = rows::value_at(&array, 0, &ty).map_err(|e| e.to_string())?;
@@ -361,20 +363,21 @@ fn finite(value: &Value) -> bool {
     }
 }
 
-/// A comparison, if its sides compare.
+/// Builds a comparison, if the operand types are comparable at every site.
 pub(super) fn compare(how: Comparison, left: SiteExpr, right: SiteExpr) -> Result<SiteExpr, Reason> {
     let right = same_type(&left, right)?;
     let left = same_type(&right, left)?;
     Ok(SiteExpr::Compare(how, Box::new(left), Box::new(right)))
 }
 
-/// A search in a list, if its items compare.
+/// Builds an IN list, if the items are comparable with `left` at every site.
 pub(super) fn is_in(left: SiteExpr, list: Vec<SiteExpr>) -> Result<SiteExpr, Reason> {
     let list = list.into_iter().map(|item| same_type(&left, item)).collect::<Result<_, _>>()?;
     Ok(SiteExpr::In(Box::new(left), list))
 }
 
-/// An operand beside another: of a type that compares with it. A constant text beside a `uuid` is one.
+/// Checks that `expr` is comparable with the other operand. A text constant compared with a `uuid` is converted to
+/// `uuid`.
 fn same_type(beside: &SiteExpr, expr: SiteExpr) -> Result<SiteExpr, Reason> {
     let (one, other) = (beside.ty(), expr.ty());
     if !comparable(&one) || !comparable(&other) {
@@ -388,13 +391,14 @@ fn same_type(beside: &SiteExpr, expr: SiteExpr) -> Result<SiteExpr, Reason> {
     if alike || (exact(&one) && exact(&other)) { Ok(expr) } else { Err(format!("comparisons of {one} and {other}")) }
 }
 
-/// A value as one of a type that holds all of its values.
+/// Translates a cast. Only lossless, widening casts are accepted.
 fn widened(value: SiteExpr, to: SqlType) -> Result<SiteExpr, Reason> {
     let from = value.ty();
     if from.arrow() == to.arrow() && (textual(&from) || from == to) && (textual(&to) || from == to) {
         return Ok(value);
     }
-    // Fewer digits of a second stay what they are; rounding to fewer is `CastTo`'s, a function that is computed here.
+    // Dropping the fractional-seconds precision does not change the value. Rounding to a lower precision uses `CastTo`,
+    // which is evaluated locally.
     if from.without_second_digits() == to {
         return Ok(value);
     }

@@ -1,11 +1,13 @@
-//! Handing down: parts of a localized plan that one site can compute become one statement of that site.
+//! Pushdown to sites: each part of a localized plan that one site can compute becomes a single statement for that site.
 //!
-//! After localization every scan of a site that answers queries stands alone, in a union with those of the other fragments. What is
-//! above goes into the union's branches ([`spread`]); the largest subtrees over one site become a [`SiteQuery`]
-//! ([`block`]), if the site takes it. Databases answer in their dialect, and the embedded sites of other nodes by the engine there ([`answer`]).
-//! This node's own are left to this engine, which is as near to their rows as can be.
+//! After localization, each scan at a site that accepts queries becomes its own branch in a union with the scans of the
+//! other fragments. The operators above are pushed into the union's branches ([`spread`]). Each maximal subtree over
+//! one site then becomes a [`SiteQuery`] ([`block`]), if the site accepts it. External databases run it in their SQL
+//! dialect. Embedded sites on other nodes run it in that node's engine ([`answer`]). This node's embedded sites need no
+//! pushdown, because their rows are local.
 //!
-//! Invariant: the plan gives the same rows. What a site might answer otherwise stays in the engine, with a reason that EXPLAIN shows.
+//! Invariant: the plan returns the same rows. An operation that a site might evaluate differently stays in the engine,
+//! and EXPLAIN shows the reason.
 
 mod answer;
 mod average;
@@ -39,24 +41,26 @@ use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// Rows that a scan reads of what this node asks a site for, or is asked for itself; `None`: nobody knows.
+/// Returns the estimated row count of a scan that belongs to a site query, whether this node sends or receives it.
+/// Returns `None` for other scans.
 pub(super) fn rows_asked(scan: &TableScan) -> Option<u64> {
     let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
     let asked = provider.downcast_ref::<SiteTable>().map(SiteTable::rows);
     asked.or_else(|| provider.downcast_ref::<Copies>().map(|copies| copies.rows(scan)))
 }
 
-/// Hands down what sites can do. `None`: the plan reads none that can do anything.
+/// Pushes down the parts of a plan that sites can compute. Returns `None` if the plan reads no site that accepts
+/// queries.
 ///
 /// # Errors
-/// Those of rebuilding a plan.
+/// Fails if the plan cannot be rebuilt.
 pub(crate) fn hand_down(
     plan: &LogicalPlan,
     cluster: &Arc<dyn Cluster>,
     txn: &Arc<dyn Transaction>,
 ) -> Result<Option<LogicalPlan>> {
     let catalog = txn.catalog();
-    // A replica group answers as its members do.
+    // A replica group uses the engine of its members.
     let engine = |site: &Site| {
         let member = site.group().and_then(|group| Some(catalog.site(group.members.first()?)?.engine));
         member.unwrap_or(site.engine)
@@ -82,14 +86,15 @@ pub(crate) fn hand_down(
 struct Down<'a> {
     cluster: &'a Arc<dyn Cluster>,
     txn: &'a Arc<dyn Transaction>,
-    /// Sites that answer queries, with their names.
+    /// The sites that accept queries, with their names and engines.
     servers: HashMap<SiteId, (String, SiteEngine)>,
-    /// Scans of sites that were made.
+    /// The number of site scans created so far.
     scans: Cell<usize>,
 }
 
 impl Down<'_> {
-    /// A scan as the union of its scans at databases, one by one, at other nodes, and the rest.
+    /// Splits a scan into a union: one scan for each fragment in an external database, one for each embedded site on
+    /// another node, and one for the remaining fragments.
     fn apart(&self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
         let Some((table, binding)) = table_of(scan).and_then(|t| Some((t, t.bound.as_ref()?))) else {
@@ -123,14 +128,14 @@ impl Down<'_> {
         }))
     }
 
-    /// Whether the rows wanted are looked up by values of a key or an index: so few are not worth a plan at another node.
+    /// Returns true if the scan is a key or index lookup. It reads too few rows to justify planning on another node.
     fn is_found(&self, scan: &TableScan, table: &AtollTable) -> bool {
         let table = &table.table;
         let rows = table.fragments.iter().map(|f| self.cluster.sites().statistics(table, f.id).rows).max().unwrap_or(0);
         Access::choose(table, &predicate::domains(table, &scan.filters), rows).equal > 0
     }
 
-    /// Puts queries of sites in the place of what they stand for. `above`: why the node above is not part of one.
+    /// Replaces eligible subtrees with site queries. `above` is the reason why the parent node was not pushed down.
     fn convert(&self, node: LogicalPlan, above: Option<Reason>) -> Result<LogicalPlan> {
         let mut why = match Block::of(&node) {
             Ok(block) => match self.scan(block, &node, above.clone())? {
@@ -181,7 +186,8 @@ impl Down<'_> {
         node.map_children(|child| self.convert(child, why.clone()).map(Transformed::yes)).map(|t| t.data)
     }
 
-    /// A block with those of a filter's conditions that can be asked at its site. The others are asked above, and so are these again.
+    /// Adds the filter conditions that the site can evaluate to a block. The filter stays above and still evaluates all
+    /// conditions.
     fn with_conditions(&self, mut block: Block, filter: &Filter) -> Block {
         let schema = filter.input.schema();
         for condition in split_conjunction(&filter.predicate) {
@@ -199,7 +205,7 @@ impl Down<'_> {
         block
     }
 
-    /// The plan that reads a query's answer, under the names of the plan that it stands for.
+    /// Returns a plan that reads the block's result, with the column names of the plan that it replaces.
     fn scan(&self, block: Block, of: &LogicalPlan, note: Option<Reason>) -> Result<Result<LogicalPlan, Reason>> {
         let site = block.site;
         let name = self.servers.get(&site).map(|(name, _)| name.clone()).unwrap_or_default();
@@ -207,7 +213,8 @@ impl Down<'_> {
             Ok(table) => table,
             Err(reason) => return Ok(Err(reason)),
         };
-        // The planner takes scans of one name for one scan, and runs equal subqueries once.
+        // Each scan needs a unique name. The planner treats scans with the same name as identical, and runs equal
+        // subqueries once.
         let scans = self.scans.replace(self.scans.get() + 1);
         let name = if scans == 0 { "site".to_owned() } else { format!("site_{scans}") };
         let scan = LogicalPlanBuilder::scan(name, provider_as_source(Arc::new(table)), None)?.build()?;
@@ -222,7 +229,7 @@ impl Down<'_> {
     }
 }
 
-/// A scan of some fragments; `at`: of all of them at this site.
+/// Restricts a scan to the given fragments. If `at` is set, all of them are read at that site.
 fn of_fragments(scan: &TableScan, table: &AtollTable, fragments: Vec<usize>, at: Option<SiteId>) -> LogicalPlan {
     let mut scan = scan.clone();
     if let Some(binding) = table.bound.clone() {
@@ -231,7 +238,7 @@ fn of_fragments(scan: &TableScan, table: &AtollTable, fragments: Vec<usize>, at:
     LogicalPlan::TableScan(scan)
 }
 
-/// Why a node over a union is not done in its branches.
+/// Returns the reason why a node above a union cannot be pushed into its branches.
 fn over_branch(node: &LogicalPlan) -> Option<Reason> {
     let [LogicalPlan::Union(union)] = node.inputs()[..] else { return None };
     let branch = union.inputs.first()?.as_ref().clone();

@@ -1,8 +1,9 @@
-//! Narrowing: what a join has learned of its other side becomes a condition of the site's statement, so that rows without a partner do not
-//! come at all (semijoins: Bernstein and Chiu, *Using semi-joins to solve relational queries*, JACM 1981).
+//! Semijoin reduction: the values that a join collected from its build side become a condition of the site's statement,
+//! so rows without a match are not shipped (Bernstein and Chiu, *Using semi-joins to solve relational queries*, JACM
+//! 1981).
 //!
-//! Invariant: the condition holds of every row that the filter lets through. What cannot be said to a site is left out: the join drops
-//! those rows in any case.
+//! Invariant: the condition is true for every row that passes the filter. Parts that a site cannot evaluate are
+//! omitted, which is safe because the join discards those rows anyway.
 
 use super::expr::{compare, constant, is_in, textual};
 use atoll_ports::query::{Comparison, Output, SiteExpr, SiteQuery};
@@ -11,18 +12,18 @@ use datafusion::physical_expr::expressions::{BinaryExpr, Column, DynamicFilterPh
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use std::sync::Arc;
 
-/// Values of a join's one side that those who read the other are told, at most, and the bytes that they have: a statement that is larger than
-/// the rows that it spares is not worth it.
+/// Limits on the number and total size of the build-side values that are passed to the probe side. Beyond these, the
+/// statement may be larger than the rows that it saves.
 pub(in crate::read) const SEMIJOIN_VALUES: usize = 5000;
 pub(in crate::read) const SEMIJOIN_BYTES: usize = 256 << 10;
 
-/// Whether conditions on the outputs are conditions on the rows that are read.
+/// Returns true if a condition on the query's outputs can be applied to its input rows.
 pub(super) fn can_narrow(query: &SiteQuery) -> bool {
     let cut = query.limit.is_some() || query.offset > 0;
     query.group.is_none() && query.having.is_empty() && !cut && !query.outputs.iter().any(|o| o.expr.has_window())
 }
 
-/// The query with what filters over its outputs say now; `None`: that is nothing.
+/// Returns the query with the current values of the dynamic filters added as conditions, or `None` if they add none.
 pub(super) fn narrowed(query: &SiteQuery, filters: &[Arc<dyn PhysicalExpr>]) -> Option<SiteQuery> {
     let known: Vec<Arc<dyn PhysicalExpr>> = filters.iter().filter_map(current).collect();
     let conditions: Vec<SiteExpr> = known
@@ -38,7 +39,7 @@ pub(super) fn narrowed(query: &SiteQuery, filters: &[Arc<dyn PhysicalExpr>]) -> 
     Some(query)
 }
 
-/// What a filter that grows says now.
+/// Returns the current value of a dynamic filter.
 fn current(filter: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
     match filter.downcast_ref::<DynamicFilterPhysicalExpr>() {
         Some(growing) => growing.current().ok(),
@@ -65,7 +66,7 @@ fn condition(outputs: &[Output], part: &Arc<dyn PhysicalExpr>) -> Option<SiteExp
         _ => return None,
     };
     let column = column(outputs, comparison.left())?;
-    // Bounds of texts spare little, and no index of the site's has their order.
+    // Text ranges eliminate few rows, and the site's indexes do not use the required ordering.
     if textual(&column.ty()) && how != Comparison::Equal {
         return None;
     }
@@ -73,7 +74,7 @@ fn condition(outputs: &[Output], part: &Arc<dyn PhysicalExpr>) -> Option<SiteExp
     compare(how, column, value).ok()
 }
 
-/// The column of a source that an output is.
+/// Returns the source column that an output refers to, if the output is a plain column.
 fn column(outputs: &[Output], expr: &Arc<dyn PhysicalExpr>) -> Option<SiteExpr> {
     let output = outputs.get(expr.downcast_ref::<Column>()?.index())?;
     matches!(output.expr, SiteExpr::Column { .. }).then(|| output.expr.clone())

@@ -1,6 +1,6 @@
-//! The answer of a site to a query, as a table and as an operator.
+//! The result of a site query, as a table provider and as a physical operator.
 //!
-//! Invariant: the columns are those of the query's outputs, of the types that the plan expects.
+//! Invariant: the columns are the query's outputs, with the types that the plan expects.
 
 use super::block::Block;
 use super::expr::Reason;
@@ -37,13 +37,13 @@ use futures::{TryStreamExt, stream};
 use std::fmt;
 use std::sync::Arc;
 
-/// Of rows on which there are conditions, the share that is taken for granted to stay.
+/// The factor by which a filter, join or grouping is assumed to reduce the row count.
 const KEPT: u64 = 5;
 
-/// Characters of a filter that plans show.
+/// Maximum number of characters of a filter that EXPLAIN shows.
 const SHOWN: usize = 200;
 
-/// A query of a site, as DataFusion sees it.
+/// A DataFusion table provider for a site query.
 #[derive(Clone)]
 pub(super) struct SiteTable {
     asked: Arc<Asked>,
@@ -53,20 +53,20 @@ pub(super) struct SiteTable {
     order: Vec<(usize, SortOptions)>,
 }
 
-/// What is asked of whom.
+/// A query and the site that runs it.
 struct Asked {
     site: SiteId,
     name: String,
     query: SiteQuery,
-    /// The query as the site's statement.
+    /// The query in the site's dialect.
     statement: String,
-    /// Why what is above is not part of it.
+    /// The reason why the parent node was not pushed down.
     note: Option<Reason>,
     cluster: Arc<dyn Cluster>,
 }
 
 impl Asked {
-    /// The query to send, with what filters say now, if the site takes that.
+    /// Returns the query to send. It includes the current dynamic filters if the site accepts them.
     fn query_now(&self, filters: &[Arc<dyn PhysicalExpr>]) -> SiteQuery {
         let narrowed = narrowed(&self.query, filters);
         let taken = narrowed.filter(|query| self.cluster.sites().statement(self.site, query).is_ok());
@@ -81,13 +81,13 @@ impl fmt::Debug for SiteTable {
 }
 
 impl SiteTable {
-    /// The table that stands for a block whose columns are those of `of`.
+    /// Creates the table for a block whose columns are described by `plan_schema`.
     ///
     /// # Errors
-    /// Why the site does not take it.
+    /// Returns the reason why the site does not accept the query.
     pub(super) fn new(
         block: Block,
-        of: &DFSchema,
+        plan_schema: &DFSchema,
         name: String,
         cluster: &Arc<dyn Cluster>,
         txn: &Arc<dyn Transaction>,
@@ -99,25 +99,25 @@ impl SiteTable {
         let order = order
             .into_iter()
             .map(|(at, descending, nulls_first)| (at, SortOptions { descending, nulls_first }))
-            // Arrow orders these otherwise than the site does.
-            .take_while(|(at, _)| !of.field(*at).data_type().is_floating())
+            // Arrow and the site order floating-point values differently.
+            .take_while(|(at, _)| !plan_schema.field(*at).data_type().is_floating())
             .collect();
-        let query = block.finish(of)?;
+        let query = block.finish(plan_schema)?;
         let statement = cluster.sites().statement(site, &query).map_err(|e| e.message().to_owned())?;
-        // What cannot be NULL in the plan must not be NULL here: DataFusion compares the two.
+        // Keep the plan's nullability, because DataFusion compares the two schemas.
         let field = |(at, field): (usize, &Arc<Field>)| field.as_ref().clone().with_name(format!("c{at}"));
-        let schema = Arc::new(Schema::new(of.fields().iter().enumerate().map(field).collect::<Vec<_>>()));
+        let schema = Arc::new(Schema::new(plan_schema.fields().iter().enumerate().map(field).collect::<Vec<_>>()));
         let asked = Arc::new(Asked { site, name, query, statement, note, cluster: cluster.clone() });
         Ok(SiteTable { asked, txn: txn.clone(), schema, rows, order })
     }
 
-    /// How many rows the answer may have.
+    /// Returns the estimated number of result rows.
     pub(super) fn rows(&self) -> u64 {
         self.rows as u64
     }
 }
 
-/// How many rows the answer may have.
+/// Estimates the number of result rows of a block.
 fn estimate(block: &Block, cluster: &Arc<dyn Cluster>) -> usize {
     let (sources, filtered, limit, group) = block.shape();
     let rows = |source: &Source| -> u64 {
@@ -164,14 +164,14 @@ impl TableProvider for SiteTable {
     }
 }
 
-/// Asks a site, once.
+/// The physical operator that runs a query at a site, once.
 #[derive(Clone)]
 pub(crate) struct SiteQueryExec {
     asked: Arc<Asked>,
     txn: Arc<dyn Transaction>,
     batch_size: usize,
     rows: usize,
-    /// Conditions that joins above learn while they run.
+    /// Dynamic filters that the joins above update at run time.
     filters: Vec<Arc<dyn PhysicalExpr>>,
     metrics: ExecutionPlanMetricsSet,
     properties: Arc<PlanProperties>,
@@ -184,7 +184,7 @@ impl fmt::Debug for SiteQueryExec {
 }
 
 impl SiteQueryExec {
-    /// What its site is asked.
+    /// Returns the statement sent to the site.
     pub(crate) fn statement(&self) -> &str {
         &self.asked.statement
     }
@@ -215,12 +215,12 @@ impl SiteQueryExec {
         }
     }
 
-    /// The site that is asked.
+    /// Returns the site that runs the query.
     pub(crate) fn site(&self) -> SiteId {
         self.asked.site
     }
 
-    /// Names of the fragments that the query reads.
+    /// Returns the names of the fragments that the query reads.
     pub(crate) fn fragments(&self) -> Vec<String> {
         let names = |source: &Source| -> Vec<String> {
             let fragments = &source.replica.table.fragments;
@@ -229,7 +229,7 @@ impl SiteQueryExec {
         self.asked.query.sources.iter().flat_map(names).collect()
     }
 
-    /// Rows and bytes that have come.
+    /// Returns the rows and bytes received so far.
     pub(crate) fn shipped(&self) -> (usize, usize) {
         let metrics = self.metrics.clone_inner();
         let of = |name: &str| metrics.sum_by_name(name).map_or(0, |v| v.as_usize());
@@ -277,7 +277,7 @@ impl ExecutionPlan for SiteQueryExec {
         let schema = self.schema();
         let (asked, txn, filters, batch_size) =
             (self.asked.clone(), self.txn.clone(), self.filters.clone(), self.batch_size);
-        // Asked with the first row that is wanted: a join has read its other side by then.
+        // Send the query on the first poll, when the join has already read its build side.
         let answer = async move {
             let query = SiteQuery { batch_size, ..asked.query_now(&filters) };
             txn.query(asked.site, query).map(|batches| batches.map_err(external)).map_err(external)
@@ -297,7 +297,7 @@ impl ExecutionPlan for SiteQueryExec {
         pushed: ChildPushdownResult,
         _: &ConfigOptions,
     ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
-        // Whoever learns while it runs looks at the rows itself: nothing is taken off its hands.
+        // Report the filters as not pushed down, so that the operators that own them still check every row.
         let none =
             FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::No; pushed.parent_filters.len()]);
         if !matches!(phase, FilterPushdownPhase::Post) || !can_narrow(&self.asked.query) {
@@ -323,7 +323,7 @@ impl ExecutionPlan for SiteQueryExec {
     }
 }
 
-/// Filters as plans show them: of long lists, the beginning.
+/// Formats filters for EXPLAIN, truncating long ones.
 pub(in crate::read) fn shown(filters: &[Arc<dyn PhysicalExpr>]) -> String {
     let text = |filter: &Arc<dyn PhysicalExpr>| {
         let text = filter.to_string();
@@ -335,7 +335,7 @@ pub(in crate::read) fn shown(filters: &[Arc<dyn PhysicalExpr>]) -> String {
     filters.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
-/// A batch with the plan's types.
+/// Casts a batch to the types that the plan expects.
 fn as_expected(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| {
         if column.data_type() == field.data_type() || matches!(field.data_type(), DataType::List(_)) {

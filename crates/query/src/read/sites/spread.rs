@@ -1,7 +1,8 @@
-//! What stands above a union of fragments goes into each of its branches, as far as that gives the same rows: filters, projections, partial
-//! aggregates, the first rows of an order (Özsu & Valduriez, section 4.2).
+//! Pushes operators above a union of fragments into each branch, where that preserves the result: filters, projections,
+//! partial aggregates and top-k sorts (Özsu & Valduriez, section 4.2).
 //!
-//! Invariant: a union's branches have its columns, with its names, so expressions over the union are expressions over each of them.
+//! Invariant: each branch has the union's columns and column names, so an expression over the union is valid over every
+//! branch.
 
 use super::average::average;
 use super::block::Block;
@@ -18,15 +19,16 @@ use datafusion::logical_expr::{
 };
 use std::sync::Arc;
 
-/// Spreads a plan's nodes over the unions below them.
+/// Pushes a plan's nodes into the unions below them.
 ///
 /// # Errors
-/// Those of rebuilding a plan.
+/// Fails if the plan cannot be rebuilt.
 pub(super) fn spread(plan: LogicalPlan) -> Result<LogicalPlan> {
     plan.transform_up_with_subqueries(node).map(|t| t.data)
 }
 
-/// The branches of a node that is a union, under the union's names: those of a UNION that was written so may have others.
+/// If `plan` is a union, returns its branches with the union's column names. The branches of an explicit UNION may use
+/// other names.
 fn branches(plan: &LogicalPlan) -> Result<Option<Vec<Arc<LogicalPlan>>>> {
     let LogicalPlan::Union(union) = plan else { return Ok(None) };
     let named = |input: &Arc<LogicalPlan>| {
@@ -43,7 +45,7 @@ fn branches(plan: &LogicalPlan) -> Result<Option<Vec<Arc<LogicalPlan>>>> {
 
 fn each(inputs: &[Arc<LogicalPlan>], make: impl Fn(Arc<LogicalPlan>) -> Result<LogicalPlan>) -> Result<LogicalPlan> {
     let made = inputs.iter().map(|input| make(input.clone()).map(Arc::new)).collect::<Result<Vec<_>>>()?;
-    // By position. DataFusion's own constructor leaves out what qualifies the names.
+    // Build the schema by position, because DataFusion's constructor drops the qualifiers.
     let first = made[0].schema();
     let fields = first.iter().enumerate().map(|(at, (table, field))| {
         let nullable = made.iter().any(|branch| branch.schema().field(at).is_nullable());
@@ -113,7 +115,7 @@ fn node(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     })
 }
 
-/// How many rows a limit lets through or leaves out, if that is known.
+/// Returns the sum of OFFSET and LIMIT, if both are constant.
 pub(super) fn rows(limit: &Limit) -> Option<i64> {
     use datafusion::logical_expr::{FetchType, SkipType};
     match (limit.get_skip_type().ok()?, limit.get_fetch_type().ok()?) {
@@ -122,7 +124,7 @@ pub(super) fn rows(limit: &Limit) -> Option<i64> {
     }
 }
 
-/// Whether a node asks a subquery, or a function that must be called once.
+/// Returns true if a node contains a subquery, or a volatile or async function that must not be duplicated.
 pub(crate) fn asks(node: &LogicalPlan) -> bool {
     node.expressions().iter().any(|e| {
         crate::read::apply::has_subquery(e)
@@ -131,24 +133,24 @@ pub(crate) fn asks(node: &LogicalPlan) -> bool {
     })
 }
 
-/// The aggregate of one part of the branches' results.
+/// Builds the aggregate that combines one partial value across branches.
 type Combine = fn(Expr) -> Expr;
 
-/// The value, of all parts.
+/// Builds the final value from the combined partial values.
 type Finish = fn(Vec<Expr>) -> Expr;
 
-/// An aggregate as what branches compute of it and how that becomes the whole.
+/// An aggregate decomposed into partial aggregates and the steps that combine them.
 struct Parts {
-    /// What each branch computes.
+    /// The aggregates that each branch computes.
     partial: Vec<Expr>,
-    /// What is made of the branches' results, one for each of `partial`.
+    /// The combining aggregate for each entry of `partial`.
     combine: Vec<Combine>,
-    /// The value, of what was combined.
+    /// Computes the final value from the combined values.
     finish: Finish,
 }
 
 impl Parts {
-    /// `None`: an aggregate that has none.
+    /// Decomposes an aggregate. Returns `None` if it cannot be decomposed.
     fn of(expr: &Expr) -> Option<Parts> {
         let Expr::AggregateFunction(AggregateFunction { func, params }) = unaliased(expr) else { return None };
         let plain = params.filter.is_none() && params.order_by.is_empty() && params.null_treatment.is_none();
@@ -156,7 +158,7 @@ impl Parts {
             return None;
         }
         let only = |values: Vec<Expr>| values.into_iter().next().unwrap_or_else(|| lit(ScalarValue::Null));
-        // DataFusion's own sum keeps the type of what it adds, which is that of sums already.
+        // DataFusion's own sum preserves its input type, which is already the result type of the partial sums.
         let (combine, finish): (Combine, Finish) = match (func.name(), function(func.name())) {
             ("avg", _) => {
                 let [argument] = params.args.as_slice() else { return None };
@@ -181,19 +183,19 @@ impl Parts {
     }
 }
 
-/// An aggregate over a union: partial ones in its branches, and one over their results. `None`: a function's parts do not make the
-/// whole.
+/// Splits an aggregate over a union into partial aggregates in the branches and a final one above. Returns `None` if a
+/// function cannot be decomposed.
 fn in_two_phases(aggregate: &Aggregate, inputs: &[Arc<LogicalPlan>]) -> Result<Option<LogicalPlan>> {
     let Some(parts) = all_parts(aggregate) else { return Ok(None) };
     combined(aggregate, each(inputs, |input| partial(aggregate, &parts, input))?)
 }
 
-/// The first of these phases, over the aggregate's own input.
+/// Returns the partial phase of an aggregate, over its original input.
 pub(crate) fn partial_of(aggregate: &Aggregate) -> Result<Option<LogicalPlan>> {
     all_parts(aggregate).map(|parts| partial(aggregate, &parts, aggregate.input.clone())).transpose()
 }
 
-/// The second, over results of the first.
+/// Returns the final phase of an aggregate, over the results of the partial phase.
 pub(crate) fn combined(aggregate: &Aggregate, partial: LogicalPlan) -> Result<Option<LogicalPlan>> {
     let Some(parts) = all_parts(aggregate) else { return Ok(None) };
     let columns = columns(&partial);
@@ -203,7 +205,8 @@ pub(crate) fn combined(aggregate: &Aggregate, partial: LogicalPlan) -> Result<Op
     finish(aggregate, &parts, LogicalPlan::Aggregate(combined)).map(Some)
 }
 
-/// An aggregate over what is no union, by its parts, where that lets a site compute it. `None`: it does not.
+/// Decomposes an aggregate with `avg` whose input is not a union, so that a site can compute it. Returns `None` if that
+/// does not enable pushdown.
 fn in_parts(aggregate: &Aggregate) -> Result<Option<LogicalPlan>> {
     let average = |e: &Expr| matches!(unaliased(e), Expr::AggregateFunction(f) if f.func.name() == "avg");
     if !aggregate.aggr_expr.iter().any(average) {
@@ -217,7 +220,7 @@ fn in_parts(aggregate: &Aggregate) -> Result<Option<LogicalPlan>> {
     finish(aggregate, &parts, made).map(Some)
 }
 
-/// The sum of counts; of none, 0.
+/// Returns the sum of partial counts, or 0 if there are none.
 fn counted(values: Vec<Expr>) -> Expr {
     let Some(value) = values.into_iter().next() else { return lit(0i64) };
     let branch = (Box::new(value.clone().is_null()), Box::new(lit(0i64)));
@@ -235,12 +238,12 @@ fn columns(plan: &LogicalPlan) -> Vec<Expr> {
 
 fn partial(aggregate: &Aggregate, parts: &[Parts], input: Arc<LogicalPlan>) -> Result<LogicalPlan> {
     let values = parts.iter().flat_map(|p| &p.partial).enumerate();
-    // `count(x)` may be asked for by itself and for an average.
+    // Use unique aliases, because `count(x)` may be needed both directly and for an average.
     let values = values.map(|(at, value)| unaliased(value).clone().alias(format!("part {at}")));
     Ok(LogicalPlan::Aggregate(Aggregate::try_new(input, aggregate.group_expr.clone(), values.collect())?))
 }
 
-/// The aggregate's columns, under its names, from those of its parts.
+/// Projects the combined partial values to the original aggregate's columns and names.
 fn finish(aggregate: &Aggregate, parts: &[Parts], combined: LogicalPlan) -> Result<LogicalPlan> {
     let columns = columns(&combined);
     let (groups, mut rest) = columns.split_at(aggregate.group_expr.len());

@@ -1,6 +1,7 @@
-//! From an optimized plan to the operators of a small one.
+//! Compiles an optimized plan into the operators of a small plan.
 //!
-//! Invariant: only what is listed here is taken, and nothing that a second evaluation could be told from the first by.
+//! Invariant: only the nodes listed here are accepted. Volatile expressions are rejected, so evaluating the query again
+//! after a fallback is not observable.
 
 use super::formula::Formula;
 use super::group::{Function, Group};
@@ -18,7 +19,7 @@ use datafusion::logical_expr::{self as logical, Expr, ExprSchemable as _, Logica
 use datafusion::physical_expr::aggregate::LoweredAggregateBuilder;
 use std::sync::Arc;
 
-/// Operators above each other: they call one another, on the stack.
+/// Maximum operator nesting depth. Operators call each other recursively.
 const DEPTH: usize = 32;
 
 pub(super) struct Compiler<'a> {
@@ -71,7 +72,7 @@ impl Compiler<'_> {
 
     fn scan(&self, scan: &logical::TableScan) -> Option<Scan> {
         let table = table_of(scan)?;
-        // Those are better asked once, for all that they can compute.
+        // Leave sites that accept queries to the general path, which sends each one a single statement.
         let mut sites = table.table.fragments.iter().flat_map(|fragment| &fragment.replicas);
         if sites.any(|site| self.cluster.sites().answers_queries(*site)) {
             return None;
@@ -125,7 +126,7 @@ impl Compiler<'_> {
         })
     }
 
-    /// What rows are compared by: of types in which equal values have equal bytes.
+    /// Compiles sort, grouping or join keys. Only types whose equal values have equal bytes are accepted.
     fn keys<'e>(&mut self, exprs: impl IntoIterator<Item = &'e Expr>, schema: &DFSchemaRef) -> Option<Vec<Formula>> {
         let key = |expr: &Expr| {
             expr.get_type(schema).ok().filter(|ty| !ty.is_floating() && !ty.is_nested() && !ty.is_null())?;

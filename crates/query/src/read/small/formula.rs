@@ -1,6 +1,7 @@
 //! Expressions of a small plan.
 //!
-//! Invariant: one with parameters is compiled with their values as literals, as the general way does it, so both mean the same.
+//! Invariant: an expression with parameters is compiled with their values as literals, as on the general path, so both
+//! paths give the same result.
 
 use super::{Step, Stop};
 use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray, RecordBatch, new_empty_array};
@@ -13,14 +14,14 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use std::sync::Arc;
 
-/// The values of a run's parameters.
+/// The parameter values of one run.
 pub(super) struct Arguments<'a> {
     pub(super) values: Vec<ScalarValue>,
     pub(super) props: &'a ExecutionProps,
 }
 
 impl Arguments<'_> {
-    /// An expression with the values in the place of its parameters.
+    /// Returns `expr` with its parameters replaced by their values.
     pub(super) fn put_into(&self, expr: &Expr) -> Result<Expr> {
         let value = |expr: &Expr| match expr {
             Expr::Placeholder(p) => self.values.get(p.id.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?),
@@ -51,7 +52,7 @@ impl Formula {
         compiled(&expr, schema, props).map(Formula::Compiled)
     }
 
-    /// The position of the column that it is.
+    /// Returns the column's position if the expression is a column reference.
     pub(super) fn column(&self) -> Option<usize> {
         let Formula::Compiled(expr) = self else { return None };
         expr.downcast_ref::<Column>().map(Column::index)
@@ -62,20 +63,20 @@ impl Formula {
             Formula::Compiled(expr) => expr,
             Formula::WithParameters(expr, schema) => &compiled(&arguments.put_into(expr)?, schema, arguments.props)?,
         };
-        // Not every function expects to be called for no row.
+        // Some functions cannot handle an empty batch.
         if batch.num_rows() == 0 {
             return Ok(new_empty_array(&expr.data_type(batch.schema_ref())?));
         }
         Ok(expr.evaluate(batch)?.into_array_of_size(batch.num_rows())?)
     }
 
-    /// The values of a condition.
+    /// Evaluates the expression as a boolean condition.
     pub(super) fn holds(&self, batch: &RecordBatch, arguments: &Arguments<'_>) -> Step<BooleanArray> {
         self.values(batch, arguments)?.as_boolean_opt().cloned().ok_or(Stop::GaveUp)
     }
 }
 
-/// The values of each of several.
+/// Evaluates each formula over a batch.
 pub(super) fn columns(formulas: &[Formula], batch: &RecordBatch, arguments: &Arguments<'_>) -> Step<Vec<ArrayRef>> {
     formulas.iter().map(|formula| formula.values(batch, arguments)).collect()
 }

@@ -1,6 +1,6 @@
-//! The groups of a small plan.
+//! Aggregation in a small plan.
 //!
-//! Invariant: a group that is wanted has all of its rows.
+//! Invariant: each group that the consumer needs is computed from all of its rows.
 
 use super::Step;
 use super::formula::{self, Arguments, Formula};
@@ -26,7 +26,7 @@ pub(super) struct Function {
     pub(super) filter: Option<Formula>,
 }
 
-/// What makes bytes of such columns' rows that are equal where the rows are.
+/// Returns a converter that encodes rows of these columns so that equal rows have equal bytes.
 pub(super) fn comparable(columns: &[ArrayRef]) -> Step<RowConverter> {
     Ok(RowConverter::new(columns.iter().map(|column| SortField::new(column.data_type().clone())).collect())?)
 }
@@ -38,7 +38,7 @@ impl Group {
 
     pub(super) fn apply(&self, rows: &RecordBatch, arguments: &Arguments<'_>, schema: &SchemaRef) -> Step<RecordBatch> {
         let keys = formula::columns(&self.keys, rows, arguments)?;
-        // Without keys there is one group, of no rows too.
+        // Without keys there is exactly one group, even for empty input.
         let groups = if keys.is_empty() { vec![(0..).take(rows.num_rows()).collect()] } else { groups(&keys)? };
         if groups.is_empty() {
             return Ok(RecordBatch::new_empty(schema.clone()));
@@ -52,7 +52,7 @@ impl Group {
     }
 }
 
-/// The positions of each group's rows.
+/// Returns the row positions of each group.
 fn groups(keys: &[ArrayRef]) -> Step<Vec<Vec<u32>>> {
     let keys = comparable(keys)?.convert_columns(keys)?;
     let (mut groups, mut numbers) = (Vec::<Vec<u32>>::new(), HashMap::new());

@@ -1,6 +1,7 @@
-//! The join of a small plan: the side that costs less is read, and its keys are what is wanted of the other.
+//! The join of a small plan. The cheaper side is read first, and its keys restrict the scan of the other side.
 //!
-//! Invariant: only the side that is read first may be cut, and each of its rows meets all of its partners.
+//! Invariant: only the side that is read first may be truncated, and each of its rows is joined with all of its
+//! matches.
 
 use super::formula::{self, Formula};
 use super::group::comparable;
@@ -28,19 +29,19 @@ pub(super) struct Join {
     pub(super) kind: Kind,
     pub(super) left: Side,
     pub(super) right: Side,
-    /// A further condition, over `pairs`.
+    /// An additional join condition, evaluated over the `pairs` schema.
     pub(super) filter: Option<Formula>,
     /// The columns of both sides.
     pub(super) pairs: SchemaRef,
 }
 
-/// The rows of a side, and their keys.
+/// The rows of one side and their join keys.
 struct Read {
     rows: Rows,
     keys: Vec<ArrayRef>,
 }
 
-/// The positions of a left row and of its partner.
+/// The position of a left row and of its matching right row, if any.
 type Pair = (u32, Option<u32>);
 
 impl Side {
@@ -56,7 +57,7 @@ impl Side {
 }
 
 impl Join {
-    /// What is wanted of each side.
+    /// Splits the hints between the two sides.
     fn of_sides(&self, wanted: &Wanted) -> (Wanted, Wanted) {
         let width = self.left.node.schema.fields().len();
         let right =
@@ -64,7 +65,8 @@ impl Join {
         (wanted.of_input(|at| (at < width).then_some(at)), right)
     }
 
-    /// What it costs to begin with each side. Left rows without partners are not found from the right.
+    /// Returns the cost of reading each side first. Left and anti joins must start from the left, to find unmatched
+    /// rows.
     fn costs(&self, run: &Run<'_>, (left, right): &(Wanted, Wanted)) -> Step<(u64, u64)> {
         let right =
             if matches!(self.kind, Kind::Inner | Kind::Semi) { self.right.node.cost(run, right)? } else { u64::MAX };
@@ -110,7 +112,7 @@ impl Join {
     }
 }
 
-/// The pairs whose keys are equal, and not NULL.
+/// Returns the pairs of rows whose keys are equal and not NULL.
 fn equal(run: &mut Run<'_>, left: &Read, right: &Read) -> Step<Vec<Pair>> {
     let converter = comparable(&left.keys)?;
     let (left_keys, right_keys) = (converter.convert_columns(&left.keys)?, converter.convert_columns(&right.keys)?);

@@ -1,11 +1,14 @@
-//! Small plans: queries over a few rows of this process's own sites, compiled once and run without a planner.
+//! Small plans: a fast path for queries that read few rows from local sites. They are compiled once and run without the
+//! planner.
 //!
-//! DataFusion's physical plans hold their parameters, fragments and state, so they are made for each run, which takes many times as long as to
-//! read twenty rows. A small plan has the same expressions and aggregate functions between plain operators over one batch. It chooses
-//! fragments, access paths and the order of its joins while it runs.
+//! DataFusion's physical plans embed their parameters, fragments and state, so they must be rebuilt for each execution.
+//! That takes many times longer than reading twenty rows. A small plan uses the same expressions and aggregate
+//! functions, but simple operators that each process one batch. It chooses fragments, access paths and join order at
+//! run time.
 //!
-//! Invariant: a run gives the query's answer or gives up, and changes nothing. It gives up beyond [`ROWS`], [`BYTES`] or [`TIME`], and at any error of an
-//! expression; then the query runs the general way, in the same snapshot.
+//! Invariant: a run either returns the query's result or falls back, and has no side effects. It falls back if it
+//! exceeds [`ROWS`], [`BYTES`] or [`TIME`], or if an expression fails. The query then runs on the general path, in the
+//! same snapshot.
 
 mod compile;
 mod formula;
@@ -27,37 +30,37 @@ use node::{Node, Wanted};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// Rows that the scans and joins of a run may give.
+/// Maximum number of rows that the scans and joins of one run may produce.
 const ROWS: usize = 4096;
 
-/// Bytes of them.
+/// Maximum total size of those rows.
 const BYTES: usize = 4 << 20;
 
-/// How long it may take: only the general way looks whether it is cancelled.
+/// Maximum duration of a run. Only the general path checks for cancellation.
 const TIME: Duration = Duration::from_millis(100);
 
-/// Runs that go the general way after one has given up.
+/// Number of executions that use the general path after a fallback.
 const REST: u32 = 16;
 
-/// A run that takes no longer holds up no other connection of its thread.
+/// A run shorter than this does not noticeably delay other connections on its thread.
 const BRIEF: Duration = Duration::from_millis(1);
 
-/// A query, compiled.
+/// A query compiled for the fast path.
 pub(crate) struct SmallPlan {
-    /// Scalar subqueries, each behind those that it needs. Their values follow the parameters.
+    /// Scalar subqueries in dependency order. Their values are appended to the parameters.
     subqueries: Vec<Node>,
     root: Node,
     props: ExecutionProps,
-    /// Runs that are left out before it is tried again.
+    /// Number of executions to skip before trying the fast path again.
     rest: AtomicU32,
-    /// Microseconds that the last run took; the most, if there was none that came to its end.
+    /// Duration of the last run in microseconds, or `u32::MAX` if it fell back or there was none.
     took: AtomicU32,
 }
 
-/// Why a run has no answer.
+/// The reason why a run produced no result.
 enum Stop {
     GaveUp,
-    /// A site has failed, which its transaction knows.
+    /// A site returned an error, which the transaction has already recorded.
     Failed(Error),
 }
 
@@ -75,7 +78,7 @@ impl From<ArrowError> for Stop {
 
 type Step<T> = std::result::Result<T, Stop>;
 
-/// What a run has at hand, and has left.
+/// The context and remaining budget of one run.
 struct Run<'a> {
     txn: &'a dyn Transaction,
     cluster: &'a dyn Cluster,
@@ -95,7 +98,8 @@ impl Run<'_> {
 }
 
 impl SmallPlan {
-    /// Compiles an optimized plan with so many parameters open; `None`: it needs what only the general way has.
+    /// Compiles an optimized plan with `parameters` unbound parameters. Returns `None` if the plan needs the general
+    /// path.
     pub(crate) fn of(
         plan: &LogicalPlan,
         parameters: usize,
@@ -111,15 +115,15 @@ impl SmallPlan {
         Some(SmallPlan { subqueries: compiler.subqueries, root, props, rest: 0.into(), took: u32::MAX.into() })
     }
 
-    /// Whether the next run will probably be brief.
+    /// Returns true if the next run is likely to be short.
     pub(crate) fn is_brief(&self) -> bool {
         u128::from(self.took.load(Ordering::Relaxed)) < BRIEF.as_micros()
     }
 
-    /// The query's answer; `None`: it has given up.
+    /// Runs the query. Returns `None` if the caller must fall back to the general path.
     ///
     /// # Errors
-    /// Those of sites.
+    /// Returns errors from sites.
     pub(crate) async fn run(
         &self,
         txn: &dyn Transaction,

@@ -1,6 +1,6 @@
-//! The operators of a small plan, and what one may ask of the one below it.
+//! The operators of a small plan, and the hints that they pass to their inputs.
 //!
-//! Invariant: what is [`Wanted`] allows an operator to give less, and obliges it to nothing.
+//! Invariant: [`Wanted`] allows an operator to return fewer rows, but never requires it to.
 
 use super::formula::{self, Formula};
 use super::group::Group;
@@ -14,7 +14,7 @@ use datafusion::common::ScalarValue;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// So many times more rows are asked for when too few of the first ones were left.
+/// Factor by which the row limit grows when too few rows remain after filtering.
 const GROWTH: usize = 4;
 
 pub(super) struct Node {
@@ -33,16 +33,16 @@ pub(super) enum Operator {
     Join(Join),
 }
 
-/// Which rows matter.
+/// Hints about which rows the consumer needs.
 #[derive(Clone, Default)]
 pub(super) struct Wanted {
-    /// Only those that have, in each of these columns, one of the values, which is not NULL.
+    /// Only rows that have one of the given non-NULL values in each listed column are needed.
     pub(super) values: Vec<(usize, ArrayRef)>,
-    /// Probably only the first ones.
+    /// Probably only the first rows in some order are needed.
     pub(super) first: Option<First>,
 }
 
-/// So many rows in the order of some columns; without any, whichever.
+/// A request for the first `rows` rows in the given order. If `order` is empty, any rows will do.
 #[derive(Clone)]
 pub(super) struct First {
     pub(super) rows: usize,
@@ -50,7 +50,7 @@ pub(super) struct First {
 }
 
 impl Wanted {
-    /// What that is to an input, in which columns have other positions, or none.
+    /// Translates the hints for an input. `position` maps an output column to its input column, if there is one.
     pub(super) fn of_input(&self, position: impl Fn(usize) -> Option<usize>) -> Wanted {
         let first = self.first.as_ref().and_then(|first| {
             let order = first.order.iter().map(|(at, options)| Some((position(*at)?, *options)));
@@ -61,10 +61,10 @@ impl Wanted {
     }
 }
 
-/// What an operator gives.
+/// The output of an operator.
 pub(super) struct Rows {
     pub(super) batch: RecordBatch,
-    /// Rows may be missing, of which none comes before one of these in the order of [`Wanted::first`].
+    /// True if rows may be missing. No missing row sorts before a returned row in the order of [`Wanted::first`].
     pub(super) is_cut: bool,
 }
 
@@ -74,26 +74,26 @@ impl Rows {
     }
 }
 
-/// A batch, of no columns too. Values of other types than the plan has promised end the run.
+/// Builds a batch, which may have no columns. The run falls back if the column types differ from the schema.
 pub(super) fn batch(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Step<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     Ok(RecordBatch::try_new_with_options(schema.clone(), columns, &options)?)
 }
 
-/// The rows at some positions.
+/// Returns the rows at the given positions.
 pub(super) fn take(rows: &RecordBatch, positions: &UInt32Array) -> Step<RecordBatch> {
     batch(rows.schema_ref(), take_arrays(rows.columns(), positions, None)?, positions.len())
 }
 
 impl Node {
-    /// About how many rows are read before any can be looked up by what was read.
+    /// Estimates how many rows must be read before any can be used for a lookup.
     pub(super) fn cost(&self, run: &Run<'_>, wanted: &Wanted) -> Step<u64> {
         match &*self.operator {
             Operator::OneRow => Ok(1),
             Operator::Scan(scan) => scan.cost(run, wanted),
             Operator::Filter(input, _) => input.cost(run, wanted),
             Operator::Project(input, formulas) => input.cost(run, &wanted.of_input(|at| formulas[at].column())),
-            // Nothing can be looked up in them, so they are best read first.
+            // These operators do not support lookups, so they are best read first.
             Operator::Sort { .. } | Operator::Limit { .. } => Ok(0),
             Operator::Group(group) => group.input.cost(run, &group.of_input(wanted)),
             Operator::Join(join) => join.cost(run, wanted),
@@ -117,7 +117,7 @@ impl Node {
                     Rows { batch: batch(&self.schema, columns, rows.batch.num_rows())?, ..rows }
                 }
                 Operator::Sort { input, by, fetch } => {
-                    // A LIMIT that is a parameter is not known to the sort below it.
+                    // A parameterized LIMIT is not pushed into the sort below it, so take it from the hints.
                     let asked = wanted.first.filter(|first| first.order.is_empty() && fetch.is_none()).map(|f| f.rows);
                     let batch = input.sorted(run, by, fetch.or(asked)).await?;
                     Rows { is_cut: asked == Some(batch.num_rows()), batch }
@@ -138,7 +138,7 @@ impl Node {
         })
     }
 
-    /// Rows among which are the first ones; `None`: all.
+    /// Returns a batch that includes the requested first rows, or all rows if `first` is `None`.
     async fn with_first(&self, run: &mut Run<'_>, mut first: Option<First>) -> Step<RecordBatch> {
         let needed = first.as_ref().map_or(0, |first| first.rows);
         loop {
@@ -165,7 +165,7 @@ impl Node {
     }
 }
 
-/// The value of a LIMIT or OFFSET.
+/// Evaluates a LIMIT or OFFSET.
 fn count(formula: Option<&Formula>, run: &Run<'_>) -> Step<Option<usize>> {
     let Some(formula) = formula else { return Ok(None) };
     let values = formula.values(&batch(&Arc::new(Schema::empty()), vec![], 1)?, &run.arguments)?;

@@ -1,6 +1,6 @@
-//! The scan of a small plan: fragments and access path are chosen for each run, by its parameters and by what is wanted of it.
+//! The scan of a small plan. Fragments and access path are chosen for each run, from its parameters and hints.
 //!
-//! Invariant: as everywhere, conditions are used only as far as they are necessary ones, and evaluated again above.
+//! Invariant: as in other scans, predicates are used only as necessary conditions, and are evaluated again above.
 
 use super::node::{self, First, Rows, Wanted};
 use super::{ROWS, Run, Step, Stop};
@@ -19,29 +19,30 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// So many partners a row is taken to have: to begin a join with a whole table is to look up all of them.
+/// Assumed number of join matches per row. Starting a join with a full scan means looking up all of them.
 const PARTNERS: u64 = 16;
 
 pub(super) struct Scan {
     pub(super) table: Arc<Table>,
-    /// The fragments that are meant, where one was named in place of the table.
+    /// The fragments to read, if the query names a fragment instead of the table.
     pub(super) fragments: Option<Vec<usize>>,
-    /// Positions of the columns that it gives.
+    /// The positions of the output columns.
     pub(super) columns: Vec<usize>,
     pub(super) filters: Vec<Expr>,
 }
 
-/// How a run reads.
+/// The fragments and access path chosen for one run.
 struct Path<'w> {
     fragments: Vec<usize>,
     access: Access,
-    /// The first rows of each range are the wanted ones, and whether it has to be read backwards for that.
+    /// Set if the first rows of each range are the requested ones. The flag is true if the ranges must be read
+    /// backwards.
     first: Option<(&'w First, bool)>,
-    /// About how many rows that are.
+    /// The estimated number of rows to read.
     rows: u64,
 }
 
-/// Whether the store and Arrow agree about which values of a type are equal, and about their order.
+/// Returns true if the store and Arrow agree on equality and ordering for this type.
 fn is_plain(ty: &SqlType) -> bool {
     use SqlType::{Bool, Date, Int2, Int4, Int8, Numeric, Text, Timestamp, TimestampTz, Uuid, Varchar};
     matches!(
@@ -50,9 +51,9 @@ fn is_plain(ty: &SqlType) -> bool {
     )
 }
 
-/// The values of an array that are not NULL.
+/// Returns the non-NULL values of an array as a domain.
 fn domain(values: &ArrayRef, ty: &SqlType) -> Option<Domain> {
-    // A text that is compared with a UUID may be none, and could not be looked for.
+    // Text that is compared with a UUID may not be a valid UUID, and then cannot be looked up.
     let fits = |value: &Value| !matches!((ty, value), (SqlType::Uuid, Value::Text(text)) if text.len() != 36);
     if !is_plain(ty) || *values.data_type() != ty.arrow() {
         return None;
@@ -99,7 +100,8 @@ impl Scan {
         Ok(Path { fragments, access, first, rows })
     }
 
-    /// Whether an order of the table is the wanted one backwards; `None`: it is another.
+    /// Returns whether an index must be read backwards to produce the requested order, or `None` if it cannot produce
+    /// it.
     fn direction(&self, order: &[ColumnId], first: &First) -> Option<bool> {
         let reverse = first.order.first().is_some_and(|(_, options)| options.descending);
         let fits = first.order.iter().enumerate().all(|(nth, (at, options))| {
@@ -123,7 +125,7 @@ impl Scan {
 
     pub(super) async fn run(&self, run: &mut Run<'_>, wanted: &Wanted, schema: &SchemaRef) -> Step<Rows> {
         let Path { fragments, access, first, rows } = self.path(run, wanted)?;
-        // Of a part, nobody knows how large it is without reading it.
+        // Only the size of a full scan is known before reading.
         if !access.is_bounded() && rows > run.rows_left as u64 {
             return Err(Stop::GaveUp);
         }
@@ -155,14 +157,15 @@ impl Scan {
         if batch.num_rows() == first.rows || first.order.is_empty() {
             return Ok(Rows { batch: batch.slice(0, first.rows), is_cut: true });
         }
-        // What was not read of one range may come before what was read of another, but not before the first ones of all.
+        // An unread row of one range may sort before a row read from another range, but not before the overall first
+        // rows.
         let column =
             |&(at, options): &(usize, _)| SortColumn { values: batch.column(at).clone(), options: Some(options) };
         let positions = lexsort_to_indices(&first.order.iter().map(column).collect::<Vec<_>>(), Some(first.rows))?;
         Ok(Rows { batch: node::take(&batch, &positions)?, is_cut: true })
     }
 
-    /// The rows of ranges that are whole keys: to get one costs less than to begin a scan.
+    /// Fetches rows by complete primary key. A point lookup is cheaper than starting a scan.
     async fn by_keys(
         &self,
         run: &mut Run<'_>,

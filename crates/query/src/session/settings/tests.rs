@@ -1,4 +1,4 @@
-//! What settings take, and what they show.
+//! Tests of parsing and displaying settings.
 
 use super::*;
 

@@ -1,6 +1,7 @@
-//! The clients of a node: they move money, look at the sum, and keep books of what they were told.
+//! The simulated clients of a node. They transfer money, read the total, and record the outcome of each transaction.
 //!
-//! Invariant of what is checked: a transfer that was acknowledged is there, one that was refused for certain is not, and of others nothing is known.
+//! Checked invariant: an acknowledged transfer is present, and a definitely rejected one is absent. Other transfers may
+//! be either.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -21,7 +22,7 @@ use crate::cluster::Place;
 const ACCOUNTS: u64 = 24;
 const EACH: u64 = 100;
 
-/// Clients of each node that move money.
+/// Number of clients on each node that transfer money.
 const MOVERS: u64 = 2;
 
 const SETUP: &str = "
@@ -30,17 +31,17 @@ const SETUP: &str = "
     CREATE TABLE transfers (id bigint PRIMARY KEY) PARTITION BY HASH (id)
       WITH (fragments = 3, replicas = 2, replication = 'all', on_replica_down = 'catch_up')";
 
-/// What the simulation is at.
+/// The phase of the simulation.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Phase {
-    /// Money is moved.
+    /// Clients transfer money while faults are injected.
     #[default]
     Trouble,
-    /// Everything has to become right.
+    /// Faults have ended, and the cluster must recover.
     Settling,
 }
 
-/// What a run has come to.
+/// The statistics of a run.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Counts {
     pub transfers: usize,
@@ -60,11 +61,11 @@ impl AddAssign for Counts {
     }
 }
 
-/// The books of all clients, which outlive every node.
+/// The records of all clients, which outlive every node.
 #[derive(Default)]
 pub struct Ledger(Mutex<Books>);
 
-/// What clients were told of things that have numbers.
+/// The outcomes of a series of numbered operations.
 #[derive(Default)]
 struct Account {
     drawn: i64,
@@ -86,14 +87,16 @@ impl Account {
         }
     }
 
-    /// What is wrong with these being there, if they were read after those in `acknowledged` were.
+    /// Compares the IDs that were read with the recorded outcomes, and describes any mismatch. `acknowledged` must have
+    /// been captured before the read.
     fn compare(&self, what: &str, acknowledged: &BTreeSet<i64>, there: &[Row]) -> Option<String> {
         let there: BTreeSet<i64> = there.iter().filter_map(number).collect();
         let lost: Vec<_> = acknowledged.difference(&there).collect();
         let made: Vec<_> = self.refused.intersection(&there).collect();
         let is_right = lost.is_empty() && made.is_empty();
-        (!is_right)
-            .then(|| format!("{what} {lost:?} were acknowledged and are lost; {made:?} were refused and are there"))
+        (!is_right).then(|| {
+            format!("{what} {lost:?} were acknowledged but are missing; {made:?} were rejected but are present")
+        })
     }
 }
 
@@ -105,9 +108,9 @@ struct Books {
     tables: Account,
     sums: usize,
     settled: BTreeSet<u16>,
-    /// What must not be.
+    /// The first invariant violation, if any.
     wrong: Option<String>,
-    /// What each node says is in the way.
+    /// The latest status or error of each node.
     complaints: [String; NODES as usize],
 }
 
@@ -120,7 +123,7 @@ impl Ledger {
         self.0.lock().transfers.acknowledged.len()
     }
 
-    /// How many nodes have found everything right.
+    /// Returns the number of nodes that have completed the final check.
     pub fn settled(&self) -> usize {
         self.0.lock().settled.len()
     }
@@ -129,7 +132,7 @@ impl Ledger {
         self.0.lock().complaints.iter().enumerate().map(|(at, text)| format!("node {}: {text}\n", at + 1)).collect()
     }
 
-    /// Whether nothing was seen that must not be.
+    /// Returns an error if an invariant was violated.
     pub fn check(&self) -> std::result::Result<(), String> {
         self.0.lock().wrong.clone().map_or(Ok(()), Err)
     }
@@ -154,7 +157,7 @@ impl Ledger {
     }
 }
 
-/// Has a node's clients work for as long as it lives.
+/// Runs a node's clients for the node's lifetime.
 pub async fn work(node: u16, place: Place, ledger: Arc<Ledger>) {
     if node == 1 && !ledger.0.lock().is_set_up {
         set_up(&place, &ledger).await;
@@ -205,7 +208,7 @@ async fn move_money(node: u16, number: u64, place: Place, ledger: Arc<Ledger>) {
     }
 }
 
-/// Makes a table now and then.
+/// Creates tables at random intervals.
 async fn make_tables(node: u16, place: Place, ledger: Arc<Ledger>) {
     let mut client = Client::new(place);
     let mut rng = Rng::new(u64::from(node));
@@ -217,7 +220,7 @@ async fn make_tables(node: u16, place: Place, ledger: Arc<Ledger>) {
     }
 }
 
-/// Reads the sum of all accounts, again and again, and then everything.
+/// Repeatedly reads the total of all accounts, and finally checks all data.
 async fn look(node: u16, place: Place, ledger: Arc<Ledger>) {
     let mut client = Client::new(place);
     loop {
@@ -225,16 +228,18 @@ async fn look(node: u16, place: Place, ledger: Arc<Ledger>) {
         match client.number("SELECT sum(balance)::bigint FROM accounts").await {
             Ok(sum) if sum == (ACCOUNTS * EACH) as i64 => {
                 ledger.0.lock().sums += 1;
-                ledger.complain(node, "what it was asked after the last sum has no answer yet");
+                ledger.complain(node, "waiting for the response to the query after the last sum");
             }
-            Ok(sum) => return ledger.is_wrong(format!("node {node} has read a sum of {sum}, not {}", ACCOUNTS * EACH)),
+            Ok(sum) => {
+                return ledger.is_wrong(format!("node {node} read a sum of {sum}, expected {}", ACCOUNTS * EACH));
+            }
             Err(error) => ledger.complain(node, error),
         }
         if ledger.phase() == Phase::Settling {
             match settled(&mut client, &ledger).await {
                 Ok(()) => {
                     ledger.0.lock().settled.insert(node);
-                    return ledger.complain(node, "nothing: all is well");
+                    return ledger.complain(node, "healthy");
                 }
                 Err(error) => ledger.complain(node, error),
             }
@@ -242,15 +247,15 @@ async fn look(node: u16, place: Place, ledger: Arc<Ledger>) {
     }
 }
 
-/// Waits for all to be well again; then the books have to be right.
+/// Fails while the cluster is still recovering. Once it has recovered, compares the data with the ledger.
 async fn settled(client: &mut Client, ledger: &Ledger) -> Result<()> {
     let waits =
         "SELECT (SELECT count(*) FROM atoll.in_doubt) + (SELECT count(*) FROM atoll.replicas WHERE state <> 'serving')";
     let waiting = client.number(waits).await?;
     if waiting > 0 {
-        return Err(Error::internal(format!("{waiting} transactions in doubt and copies that do not serve")));
+        return Err(Error::internal(format!("{waiting} in-doubt transactions and non-serving replicas remain")));
     }
-    // What is acknowledged while the rows are read need not be among them.
+    // Operations acknowledged during the read need not be in its result.
     let (transfers, tables) = {
         let books = ledger.0.lock();
         (books.transfers.acknowledged.clone(), books.tables.acknowledged.clone())
@@ -275,7 +280,7 @@ pub fn number(row: &Row) -> Option<i64> {
     }
 }
 
-/// A client of a node, which connects again when it has to.
+/// A client of a node, which reconnects when necessary.
 pub struct Client {
     place: Place,
     session: Option<Box<dyn Session>>,
@@ -288,7 +293,7 @@ impl Client {
 
     pub async fn number(&mut self, sql: &str) -> Result<i64> {
         let rows = self.ask(sql).await?;
-        rows.first().and_then(number).ok_or_else(|| Error::internal(format!("no number: {rows:?}")))
+        rows.first().and_then(number).ok_or_else(|| Error::internal(format!("expected a number, got {rows:?}")))
     }
 
     /// Waits until every node has a site.
@@ -315,7 +320,7 @@ impl Client {
 
     async fn connect(&mut self) -> Result<Box<dyn Session>> {
         let place = self.place.wait_for(|place| place.is_ok()).await;
-        let gone = |_| Error::new(ErrorKind::AdminShutdown, "the node is gone");
+        let gone = |_| Error::new(ErrorKind::AdminShutdown, "node has stopped");
         let database = place.map_err(gone)?.clone()?;
         database.connect(Startup { user: "atoll".into(), ..Startup::default() }).await
     }

@@ -1,5 +1,5 @@
-//! Disks are lost or restored one at a time, before and after splits, while clients use a table of each kind and the
-//! network fails now and then.
+//! Simulates losing or restoring one disk at a time, before and after splits. Clients use one table of each replication
+//! kind, and the network fails occasionally.
 //!
 //! Invariant under test: a read returns every row that was acknowledged before it began, or fails.
 
@@ -30,14 +30,14 @@ const NOT_SERVING: &str = "SELECT (SELECT count(*) FROM atoll.replicas WHERE sta
     + (SELECT count(*) FROM atoll.group_members WHERE role NOT IN ('leader', 'follower'))
     + (SELECT count(*) FROM atoll.leaderless_copies WHERE role <> 'natural' OR NOT reachable)";
 
-/// What the clients have seen. It outlives every node.
+/// The clients' observations, which outlive every node.
 #[derive(Default)]
 struct Observations {
     last_id: i64,
     acknowledged: BTreeMap<&'static str, BTreeSet<i64>>,
-    /// Statements for node 1 to run, the last one first.
+    /// A stack of statements for node 1 to run.
     pending: Vec<String>,
-    /// The nodes that have read every table and seen all replicas serve since they last started.
+    /// The nodes that have read every table and seen all replicas serving since they last started.
     whole: BTreeSet<u16>,
     last_error: String,
     wrong: Option<String>,
@@ -52,13 +52,13 @@ async fn work(node: u16, place: Place, seen: Shared) {
         sleep(Duration::from_millis(300)).await;
         match step(node, &mut client, &seen).await {
             Ok(0) => drop(seen.lock().whole.insert(node)),
-            Ok(waiting) => seen.lock().last_error = format!("{waiting} replicas do not serve"),
+            Ok(waiting) => seen.lock().last_error = format!("{waiting} replicas are not serving"),
             Err(error) => seen.lock().last_error = format!("node {node}: {error}"),
         }
     }
 }
 
-/// Writes and reads every table, and returns how many replicas do not serve.
+/// Writes and reads every table, and returns the number of replicas that are not serving.
 async fn step(node: u16, client: &mut Client, seen: &Shared) -> atoll_model::Result<i64> {
     let next = || seen.lock().pending.last().cloned().filter(|_| node == 1);
     while let Some(sql) = next() {
@@ -106,7 +106,7 @@ fn until(
         if sim.elapsed() - began > PATIENCE {
             return Err(format!("timed out waiting for {what}: {}", seen.lock().last_error));
         }
-        sim.step().map_err(|error| format!("a node has ended: {error}"))?;
+        sim.step().map_err(|error| format!("a node exited: {error}"))?;
         seen.lock().wrong.clone().map_or(Ok(()), Err)?;
     }
     Ok(())

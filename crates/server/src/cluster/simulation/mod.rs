@@ -1,12 +1,13 @@
-//! Nodes in a simulated network and in virtual time (`turmoil`): all of the program but its entrances, with faults drawn from a seed.
+//! Runs nodes in a simulated network and in virtual time (`turmoil`), with faults generated from a seed. Covers the
+//! whole program except its client listeners.
 //!
-//! Clients at every node move money between accounts that have copies at two nodes each ([`client`]). Meanwhile nodes are killed, the network
-//! between them is cut, held up and slow. Checked are: every sum of all accounts that is read is right; and when all is well again, each node
-//! comes to serve everything, with nothing in doubt, with all transfers that were acknowledged, and none that was refused; and so with the tables that each
-//! node has made meanwhile.
+//! Clients on every node transfer money between accounts that are replicated on two nodes each ([`client`]). Meanwhile
+//! nodes are killed, and the network is partitioned, paused and delayed. Every total that a client reads must be
+//! correct. After the faults end, each node must serve all data, with no transaction in doubt. All acknowledged
+//! transfers must be present and all rejected ones absent. The same holds for the tables created during the run.
 //!
-//! A seed repeats the faults and the network's moods. What is drawn elsewhere (Raft's time-outs, the order of hash tables) it does not, so a seed
-//! that has failed may have to be run several times to fail again.
+//! A seed reproduces the faults and the network's behavior, but not other randomness such as Raft timeouts and hash
+//! table order. A failing seed may need several runs to fail again.
 
 mod client;
 mod disks;
@@ -22,22 +23,22 @@ use node::{NODES, name};
 use parking_lot::Mutex;
 use turmoil::{Builder, Sim};
 
-/// How long nodes are in trouble, in virtual time.
+/// Duration of the fault phase in virtual time.
 const TROUBLE: Duration = Duration::from_secs(30);
 
-/// How long it may take until all is well, at the beginning and at the end.
+/// The timeout for the cluster to become healthy, at the start and at the end.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Planning recurses deeply, and the nodes share one thread.
+/// The stack size of the simulation thread. Planning recurses deeply, and all nodes share this thread.
 const STACK: usize = 64 << 20;
 
-/// Something that is wrong for a while.
+/// A temporary fault.
 enum Fault {
     /// A process is killed.
     Killed(u16),
-    /// Nothing gets from one node to another, or nothing in either direction.
+    /// A network partition between two nodes. It is one-way if the flag is true.
     Cut(u16, u16, bool),
-    /// What is said between two nodes arrives when this is over.
+    /// Messages between two nodes are held back until the fault ends.
     Held(u16, u16),
 }
 
@@ -73,15 +74,15 @@ impl Fault {
 impl std::fmt::Display for Fault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Fault::Killed(node) => write!(f, "node {node} is dead"),
-            Fault::Cut(from, to, false) => write!(f, "nodes {from} and {to} are cut off from each other"),
-            Fault::Cut(from, to, true) => write!(f, "nothing gets from node {from} to node {to}"),
-            Fault::Held(one, other) => write!(f, "what nodes {one} and {other} say to each other is held up"),
+            Fault::Killed(node) => write!(f, "node {node} is killed"),
+            Fault::Cut(from, to, false) => write!(f, "nodes {from} and {to} are partitioned"),
+            Fault::Cut(from, to, true) => write!(f, "messages from node {from} to node {to} are dropped"),
+            Fault::Held(one, other) => write!(f, "messages between nodes {one} and {other} are held"),
         }
     }
 }
 
-/// Lets virtual time go on until something is so.
+/// Advances virtual time until a condition holds.
 fn until(
     sim: &mut Sim<'_>,
     ledger: &Ledger,
@@ -92,9 +93,9 @@ fn until(
     let end = sim.elapsed() + within;
     while !is_so(ledger) {
         if sim.elapsed() >= end {
-            return Err(format!("after {within:?}, {what} is still to come\n{}", ledger.complaints()));
+            return Err(format!("timed out after {within:?} waiting for {what}\n{}", ledger.complaints()));
         }
-        sim.step().map_err(|error| format!("a node has ended: {error}"))?;
+        sim.step().map_err(|error| format!("a node exited: {error}"))?;
         ledger.check()?;
     }
     Ok(())
@@ -130,7 +131,8 @@ fn simulate(seed: u64) -> Result<Counts, String> {
         if next <= now {
             next = now + Duration::from_millis(rng.between(500, 6000));
             let fault = Fault::drawn(&mut rng);
-            // One process dies at a time: with two, a fragment's last copy would be gone for a while, which is another test.
+            // Kill only one process at a time. With two, a fragment could lose both replicas for a while, which this
+            // test does not cover.
             let is_dead = faults.iter().any(|(_, other)| matches!(other, Fault::Killed(_)));
             if !(is_dead && matches!(fault, Fault::Killed(_))) {
                 let lasts = Duration::from_millis(rng.between(50, 8000));
@@ -140,23 +142,23 @@ fn simulate(seed: u64) -> Result<Counts, String> {
             }
         }
         for (_, over) in faults.extract_if(.., |(end, _)| *end <= now) {
-            tracing::info!("{:?}: no longer: {over}", now - began);
+            tracing::info!("{:?}: fault ended: {over}", now - began);
             over.end(&mut sim);
         }
-        sim.step().map_err(|error| format!("a node has ended: {error}"))?;
+        sim.step().map_err(|error| format!("a node exited: {error}"))?;
         ledger.check()?;
     }
-    tracing::info!("all is well from now on");
+    tracing::info!("ending all faults");
     faults.iter().for_each(|(_, fault)| fault.end(&mut sim));
     ledger.enter(Phase::Settling);
-    until(&mut sim, &ledger, PATIENCE, "the end of all trouble", |ledger| ledger.settled() == usize::from(NODES))?;
+    until(&mut sim, &ledger, PATIENCE, "recovery of all nodes", |ledger| ledger.settled() == usize::from(NODES))?;
     Ok(ledger.counts())
 }
 
-/// What the nodes of a run have told, kept for the case that it fails: the next time it may not.
+/// The nodes' log output, buffered because a failure may not be reproducible.
 static TOLD: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
-/// Writes there.
+/// A writer that appends to the log buffer.
 struct Telling;
 
 impl io::Write for Telling {
@@ -172,7 +174,7 @@ impl io::Write for Telling {
 fn listen(trace: Trace) {
     let filter = std::env::var("ATOLL_LOG_LEVEL").unwrap_or_else(|_| "info,openraft=warn,lsm_tree=warn".into());
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter);
-    // The second time there is one already.
+    // This fails after the first run, because a subscriber is already installed.
     let _ = match trace {
         Trace::Printed => subscriber.with_test_writer().try_init(),
         _ => subscriber.with_ansi(false).with_writer(|| Telling).try_init(),
@@ -185,7 +187,7 @@ fn logged<T: Send + 'static>(Run { seed, trace }: Run, simulate: fn(u64) -> Resu
     listen(trace);
     let simulation = std::thread::Builder::new().stack_size(STACK).spawn(move || simulate(seed));
     let simulated = simulation.map_err(|error| error.to_string())?.join();
-    let outcome = simulated.unwrap_or_else(|_| Err("the simulation has panicked".into()));
+    let outcome = simulated.unwrap_or_else(|_| Err("simulation panicked".into()));
     if outcome.is_err() {
         println!("{}", String::from_utf8_lossy(&TOLD.lock()));
     }

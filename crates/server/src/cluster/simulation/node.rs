@@ -1,4 +1,4 @@
-//! A node of the simulation: what a process does, from its start to its death, without entrances.
+//! A simulated node: the lifecycle of a server process, without client listeners.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,23 +17,24 @@ use crate::cluster::{self, Member, Place};
 use crate::config::{ClusterConfig, ServeConfig};
 use crate::units::Span;
 
-/// Nodes are numbered from 1.
+/// Number of nodes. They are numbered from 1.
 pub const NODES: u16 = 3;
 
-/// The port of a node is this and its number.
+/// A node's port is this base plus its number.
 const PORTS: u16 = 7000;
 
-/// A node's host.
+/// Returns a node's host name.
 pub fn name(node: u16) -> String {
     format!("node{node}")
 }
 
-/// Nodes have addresses of the loopback, as those without certificates must; their ports say which of them is meant.
+/// Returns a node's address. Nodes without certificates must use the loopback interface, so the port identifies the
+/// node.
 fn address(node: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, PORTS + node))
 }
 
-/// Where the nodes' stores are: in memory if possible, as real disks only cost time.
+/// Creates the directory for the nodes' stores, in memory if possible for speed.
 pub fn directory() -> io::Result<TempDir> {
     TempDir::new_in("/dev/shm").or_else(|_| TempDir::new())
 }
@@ -46,7 +47,7 @@ struct Simulated;
 impl Sockets for Simulated {
     async fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Connection>> {
         let connected = TcpStream::connect((name(to.port() - PORTS), to.port())).await;
-        // It is also said to be refused where nothing gets through, which would mean that there is no process.
+        // turmoil also reports a partition as a refused connection, which would imply that the process is down.
         Ok(Box::new(connected.map_err(|error| io::Error::new(io::ErrorKind::TimedOut, error))?))
     }
 
@@ -69,7 +70,8 @@ impl Listener for Listening {
     }
 }
 
-/// A node that ends all at once. What a process takes with it holds itself here, its store above all, which the next one has to open.
+/// Simulates a crash when dropped. It breaks the reference cycles that would keep the store open, because the next
+/// incarnation has to open it.
 struct Process(Member);
 
 impl Drop for Process {
@@ -83,7 +85,7 @@ impl Drop for Process {
     }
 }
 
-/// Runs a node and its clients until it is killed. Whoever looks after the process starts it again when it ends by itself.
+/// Runs a node and its clients until it is killed. Like a supervisor, restarts the node if it exits by itself.
 pub async fn run(node: u16, data: PathBuf, clients: impl AsyncFn(Place)) -> turmoil::Result {
     loop {
         match start(node, data.clone()).await {
@@ -91,7 +93,7 @@ pub async fn run(node: u16, data: PathBuf, clients: impl AsyncFn(Place)) -> turm
                 let _process = Process(member);
                 clients(place).await;
             }
-            Err(error) => tracing::info!(node, "a node has not started: {error}"),
+            Err(error) => tracing::info!(node, "could not start node: {error}"),
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

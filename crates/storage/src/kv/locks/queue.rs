@@ -1,4 +1,4 @@
-//! The holders of one key, and those who wait for it.
+//! The holders and waiters of one key.
 //!
 //! Invariant: no two holders conflict, and waiters are served from the front.
 
@@ -13,7 +13,8 @@ pub(super) struct Waiter {
     pub(super) granted: oneshot::Sender<()>,
 }
 
-/// Who holds one key and who waits for it. One holder is the rule, so the others are kept apart; there are none without a first.
+/// The holders and waiters of one key. The common single holder is stored inline in `first`, and `others` is empty if
+/// `first` is `None`.
 #[derive(Default)]
 pub(super) struct Queue {
     first: Option<(Holder, LockMode)>,
@@ -26,12 +27,12 @@ impl Queue {
         self.first.iter().chain(&self.others)
     }
 
-    /// How an owner holds the key, if it does.
+    /// Returns the mode in which `owner` holds the key, if any.
     pub(super) fn mode(&self, owner: Holder) -> Option<LockMode> {
         self.holders().find(|(o, _)| *o == owner).map(|(_, mode)| *mode)
     }
 
-    /// Takes the key from those owners.
+    /// Removes the holders that match the predicate.
     pub(super) fn release(&mut self, whose: impl Fn(Holder) -> bool) {
         self.others.retain(|(owner, _)| !whose(*owner));
         if self.first.is_some_and(|(owner, _)| whose(owner)) {
@@ -43,7 +44,7 @@ impl Queue {
         self.first.is_none() && self.waiters.is_empty()
     }
 
-    /// Whether `owner` may have `mode` as far as the holders are concerned.
+    /// Returns true if granting `mode` to `owner` does not conflict with the other holders.
     pub(super) fn compatible(&self, owner: Holder, mode: LockMode) -> bool {
         self.holders().all(|(o, m)| *o == owner || !mode.conflicts(*m))
     }
@@ -58,7 +59,7 @@ impl Queue {
         }
     }
 
-    /// Serves waiters from the front as long as they fit.
+    /// Grants the lock to waiters from the front for as long as they are compatible.
     pub(super) fn grant(&mut self) {
         while let Some(next) = self.waiters.front() {
             if next.granted.is_closed() {
@@ -70,13 +71,13 @@ impl Queue {
             }
             if let Some(next) = self.waiters.pop_front() {
                 self.hold(next.owner, next.mode);
-                // A receiver that has just gone away leaves the lock held; its owner releases it with the others.
+                // If the receiver was just dropped, the lock stays held until its owner releases all locks.
                 let _ = next.granted.send(());
             }
         }
     }
 
-    /// Those for whom `owner`'s waits in this queue wait.
+    /// Appends the IDs of the owners that block `owner` in this queue.
     pub(super) fn blockers(&self, owner: u64, out: &mut Vec<u64>) {
         for (at, waiter) in self.waiters.iter().enumerate().filter(|(_, w)| w.owner.id == owner) {
             let holders = self.holders().filter(|(o, m)| o.id != owner && waiter.mode.conflicts(*m)).map(|(o, _)| o.id);

@@ -1,16 +1,18 @@
-//! Lock escalation: of a load with too many locks, further ones are remembered only as the range of keys in which they lie.
+//! Lock escalation. Once a load holds too many locks, further ones are recorded only as the key range that contains
+//! them.
 //!
-//! Invariant: a range gives its owner nothing, as it also covers keys that others hold: the owner asks for each key as anybody does, and the
-//! range grows by what it gets. It keeps everybody else from getting a conflicting lock on a key in it. They wait for the owner's end, which
-//! is a lock of its own ([`ENDS`]), so time-outs and deadlocks are found as for any wait.
+//! Invariant: a range grants its owner nothing, because it may cover keys that others hold. The owner still requests
+//! each key, and the range grows with each grant. The range prevents other transactions from acquiring a conflicting
+//! lock on any key within it. They wait on a lock that represents the owner's transaction ([`ENDS`]), so timeouts and
+//! deadlock detection work as for any other wait.
 
 use super::{Holder, LockMode};
 use fjall::Slice;
 
-/// The numbering in which the owner of ranges holds its own number.
+/// The lock space in which each range owner holds a lock on its own ID until it ends.
 pub(super) const ENDS: u64 = u64::MAX;
 
-/// Keys of which an owner may hold any.
+/// A range of keys, any of which its owner may have locked.
 #[derive(Clone)]
 pub(crate) struct LockedRange {
     pub(crate) space: u64,
@@ -19,12 +21,12 @@ pub(crate) struct LockedRange {
     pub(crate) last: Slice,
 }
 
-/// The ranges of all owners: one for each numbering and mode.
+/// The ranges of all owners. Each owner has one per lock space and mode.
 #[derive(Default)]
 pub(super) struct Ranges(Vec<(Holder, LockedRange)>);
 
 impl Ranges {
-    /// Another owner who may hold a lock against this one.
+    /// Returns another owner whose range conflicts with the requested lock, if any.
     pub(super) fn obstacle(&self, asker: Holder, space: u64, key: &[u8], mode: LockMode) -> Option<Holder> {
         let conflicts = |range: &LockedRange| {
             range.space == space && range.mode.conflicts(mode) && *range.first <= *key && *key <= *range.last
@@ -32,7 +34,7 @@ impl Ranges {
         self.0.iter().find(|(owner, range)| *owner != asker && conflicts(range)).map(|(owner, _)| *owner)
     }
 
-    /// Lets an owner's range cover a key.
+    /// Extends an owner's range to cover `key`.
     pub(super) fn extend(&mut self, owner: Holder, space: u64, key: &[u8], mode: LockMode) {
         match self.0.iter_mut().find(|(o, range)| *o == owner && range.space == space && range.mode == mode) {
             Some((_, range)) if *key < *range.first => range.first = Slice::new(key),

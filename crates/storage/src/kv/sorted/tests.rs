@@ -1,4 +1,4 @@
-//! The sorted map against the standard library's.
+//! Tests `SortedMap` against `BTreeMap`.
 
 use super::*;
 use proptest::prelude::*;
@@ -9,13 +9,13 @@ type Pairs = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Keys from a number on, in order, with payloads of a length.
+    /// Inserts consecutive keys, given the first key number, the count and the payload length.
     Run(u16, u8, usize),
     Set(Vec<u8>, Option<usize>),
     Remove(Vec<u8>),
 }
 
-/// Keys of several lengths, many of which begin alike, some of which begin others.
+/// Generates keys of varying length. Many share a prefix, and some are prefixes of others.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         4 => any::<u16>().prop_map(numbered),
@@ -29,7 +29,7 @@ fn numbered(n: u16) -> Vec<u8> {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    // Now and then a record that fills a page or several.
+    // Occasionally generate a record that fills one or more pages.
     let length = || prop_oneof![8 => 0..200usize, 1 => 5_000..50_000usize];
     prop_oneof![
         3 => (any::<u16>(), any::<u8>(), 0..200usize).prop_map(|(from, count, length)| Step::Run(from, count, length)),
@@ -38,7 +38,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A payload that differs from the one before it.
+/// Returns a payload that differs from that of the previous step.
 fn payload(turn: usize, length: usize) -> Vec<u8> {
     (0..length).map(|i| (turn.wrapping_mul(31) + i) as u8).collect()
 }
@@ -72,7 +72,7 @@ fn set(map: &mut SortedMap, model: &mut Model, key: Vec<u8>, payload: Option<Vec
     model.insert(key, payload);
 }
 
-/// What the type promises of its inside.
+/// Asserts the map's internal invariants.
 fn check(map: &SortedMap) {
     let mut bytes = 0;
     for (at, Listed { from, page }) in map.pages.iter().enumerate() {
@@ -90,7 +90,8 @@ fn check(map: &SortedMap) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-    /// Runs, single writes and removals; look-ups, ranges from both ends, parts; a clone keeps what it was.
+    /// Covers sequential and single writes, removals, lookups, ranges in both directions, `parts`, and isolation of
+    /// clones.
     #[test]
     fn behaves_as_a_map(
         steps in prop::collection::vec(step(), 1..150),
@@ -137,7 +138,7 @@ proptest! {
             for (key, payload) in model {
                 prop_assert_eq!(map.get(key), Some(payload.as_deref()));
             }
-            // Bounds that are keys, that lie between, and that are inverted.
+            // The bounds include existing keys, absent keys and inverted ranges.
             for (a, b) in &ranges {
                 for lower in [Bound::Included(a.as_slice()), Bound::Excluded(a), Bound::Unbounded] {
                     for upper in [Bound::Included(b.as_slice()), Bound::Excluded(b), Bound::Unbounded] {

@@ -1,11 +1,11 @@
-//! Base rows: the rows without versions with which a split or a merge fills a new fragment.
+//! Base rows: the unversioned rows that a split or merge writes into a new fragment.
 //!
-//! No log names them, so a clock of commits alone cannot tell a replica that has them from a blank one. A replica that
-//! finds base rows therefore enters them in its clock, as position 1 of [`Clock::BASE`]. That position is in no log, so
-//! a replica that lacks it is sent all rows.
+//! Base rows appear in no log, so a clock that counts only commits cannot distinguish a replica that has them from a
+//! blank one. A replica that finds base rows therefore records position 1 of [`Clock::BASE`] in its clock. No log
+//! contains that position, so a replica that lacks it receives a full transfer.
 //!
-//! Invariant: a replica that has one base row and no unfinished transfer has had them all, since they arrive in one
-//! commit or in one transfer.
+//! Invariant: a replica with at least one base row and no incomplete transfer has received all base rows, because they
+//! arrive in one commit or one transfer.
 
 use super::{BASE_CHECKED, Encoded, LeaderlessCopy, ROWS, VERSIONS, decode, prefixed};
 use crate::kv::TxnOptions;
@@ -13,17 +13,18 @@ use crate::rows::write::PREFIX;
 use atoll_model::Result;
 use atoll_model::leaderless::{Clock, Kind, Role};
 
-/// Rows that are examined before other tasks get a turn.
+/// Number of rows to examine before yielding to other tasks.
 const ROWS_PER_TURN: usize = 2000;
 
 impl LeaderlessCopy {
-    /// Looks for base rows, once in the life of the replica, and enters them in its clock. Returns false if that
-    /// cannot be decided yet.
+    /// Checks for base rows and records them in the replica's clock. The check runs once per replica. Returns false if
+    /// the result cannot be determined yet.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn register_base_rows(&self) -> Result<bool> {
-        // Before the snapshot: the transaction that fills the fragment may be prepared, and not applied yet.
+        // Check this before taking the snapshot: the transaction that fills the fragment may be prepared but not yet
+        // applied.
         let is_unsettled = self.store.unsettled().contains(&self.fragment);
         let view = self.view();
         if view.get(&self.key(BASE_CHECKED, &[]))?.is_some() {
@@ -55,8 +56,8 @@ impl LeaderlessCopy {
                 clock.raise(Clock::BASE, 1);
             }
             self.put_standing(&txn, &standing)?;
-            // An entry that names nothing. It gives this site a position, by which the other replicas recognize a
-            // lost disk even if no client has ever written here.
+            // Log an empty entry to give this site a position. Other replicas use the position to detect a lost disk,
+            // even if no client has written here.
             self.log_own(&txn, Kind::Loss, &[])?;
         }
         txn.commit().await.map(|_| true)

@@ -1,6 +1,7 @@
-//! What a copy lets go of: its log, tombstones, old records, or everything.
+//! Garbage collection for a replica: truncates the log, purges tombstones and expired records, or clears all data.
 //!
-//! Invariant: what is gone is gone with the commit that says so in the standing, or after it. None of that needs to be durable, but that a copy is void.
+//! Invariant: data is deleted in or after the commit that records the deletion in the replica state. Only the commit
+//! that marks a replica void must be durable.
 
 use super::merge::PATIENCE;
 use super::{BASE_CHECKED, Encoded, LOG, LeaderlessCopy, ROWS, TOMBSTONES, TRUST, VERSIONS};
@@ -12,21 +13,21 @@ use atoll_model::leaderless::{Clock, Forget, Kind, Role, Standing};
 use atoll_model::{FragmentId, RelationId, Result};
 use std::sync::Arc;
 
-/// Keys that go in one commit.
+/// Maximum number of keys deleted per commit.
 const CHUNK: usize = 2000;
 
-/// Microseconds for which records of requests are kept at least, and of lost updates at most.
+/// Minimum retention of request records and maximum retention of lost-update records, in microseconds.
 pub(super) const REQUESTS_KEPT: u64 = 3600 * 1_000_000;
 const LOSSES_KEPT: u64 = 30 * 24 * 3600 * 1_000_000;
 
-/// Lost updates of a table that are kept; the oldest go.
+/// Maximum number of lost-update records per table. The oldest are deleted first.
 const MOST_LOSSES: usize = 100_000;
 
 fn begin(store: &Store) -> Txn {
     store.begin(TxnOptions { synchronous_commit: false, ..TxnOptions::default() })
 }
 
-/// Deletes keys that nobody writes any more.
+/// Deletes keys in batches. No transaction may still write to these keys.
 async fn delete(store: &Store, space: &Arc<Space>, keys: impl Iterator<Item = Result<fjall::Slice>>) -> Result<()> {
     let mut keys = keys.peekable();
     while keys.peek().is_some() {
@@ -38,10 +39,11 @@ async fn delete(store: &Store, space: &Arc<Space>, keys: impl Iterator<Item = Re
 }
 
 impl LeaderlessCopy {
-    /// Forgets what it may. `false`: some tombstones are left, as their rows are locked.
+    /// Truncates the log and purges tombstones up to the given limits. Returns false if some tombstones remain because
+    /// their rows are locked.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn forget(&self, forget: &Forget) -> Result<bool> {
         let (mut standing, _) = self.standing()?;
         let before = standing.logged_since.clone();
@@ -67,7 +69,7 @@ impl LeaderlessCopy {
                     is_all = false;
                     continue;
                 }
-                // It may have been written, and deleted again, since it was seen.
+                // The row may have been written and deleted again since the scan.
                 if let Some(stored) = txn.latest(&self.space, &key)?.filter(|stored| is_old(stored.timestamp())) {
                     standing.forgotten = standing.forgotten.max(decode::<Encoded>(stored.payload())?.stamp());
                     txn.delete(&self.space, &key)?;
@@ -79,7 +81,7 @@ impl LeaderlessCopy {
         Ok(is_all)
     }
 
-    /// Deletes the entries after one clock and up to another.
+    /// Deletes the log entries later than `after`, up to and including `until`.
     pub(super) async fn drop_log(&self, after: &Clock, until: &Clock) -> Result<()> {
         let view = self.view();
         let of = |(origin, until)| self.log(&view, origin, after.get(origin) + 1, until, false);
@@ -87,31 +89,32 @@ impl LeaderlessCopy {
         delete(&self.store, &self.space, entries.map(|entry| entry.map(|(key, _)| key))).await
     }
 
-    /// How many tombstones it has.
+    /// Counts the replica's tombstones.
     ///
     /// # Errors
-    /// Those of reading.
+    /// Fails if the read fails.
     pub fn tombstones(&self) -> Result<u64> {
         prefixed(&self.view(), &self.key(TOMBSTONES, &[])).try_fold(0, |count, entry| entry.map(|_| count + 1))
     }
 
-    /// Has it be [`Role::Void`] from now on.
+    /// Durably marks the replica as [`Role::Void`].
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn void(&self) -> Result<()> {
         let txn = self.store.begin(TxnOptions::default());
         self.put_standing(&txn, &Standing { role: Role::Void, ..self.standing()?.0 })?;
         txn.commit().await.map(drop)
     }
 
-    /// Makes it void and empty, to be filled from a copy with this clock. Rows that were written here, and that the other has not heard of, become lost updates.
+    /// Marks the replica void and empties it, before it is rebuilt from a replica whose clock is `source`. Local writes
+    /// that the source has not received are recorded as lost updates.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn clear(&self, source: &Clock) -> Result<()> {
         self.void().await?;
-        // Those that have written here before that come to their end.
+        // Wait for transactions that wrote to the replica before it became void.
         self.lock_copy(&begin(&self.store), LockMode::Exclusive, LockWait::Timeout(PATIENCE)).await?;
         let view = self.view();
         let mut unsent = self.log(&view, self.site, source.get(self.site) + 1, u64::MAX, false).peekable();
@@ -124,7 +127,7 @@ impl LeaderlessCopy {
                         let loss = self.version(&txn, key)?.0.given_up(self.rules()?, key);
                         loss.map(|loss| self.note_loss(&txn, key, &loss)).transpose()?;
                     }
-                    // It was not done after all.
+                    // The request's writes are discarded, so it no longer counts as executed.
                     (_, Kind::Request, key) => txn.delete(&self.space, &self.record_key(Kind::Request, key))?,
                     (_, Kind::Loss, _) => {}
                 }
@@ -144,10 +147,10 @@ impl LeaderlessCopy {
         txn.commit().await.map(drop)
     }
 
-    /// Removes all that a stand-in has.
+    /// Deletes all data of a stand-in replica.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn discard(&self) -> Result<()> {
         self.void().await?;
         self.store.purge(&self.space, &self.fragment.to_be_bytes(), 0).await?;
@@ -158,11 +161,13 @@ impl LeaderlessCopy {
         txn.commit().await.map(drop)
     }
 
-    /// Removes a site's records of requests and of lost updates that are old, or of tables that are gone. `shared`: the time of the store up to which all copies of a
-    /// fragment have what this site has, unless it has none.
+    /// Deletes a site's request records and lost-update records that have expired or belong to dropped tables.
+    ///
+    /// `replicated_until` returns the store timestamp up to which all replicas of a fragment have this site's changes,
+    /// or `None` if this site has no replica of the fragment.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn expire(
         store: &Store,
         space: &Arc<Space>,

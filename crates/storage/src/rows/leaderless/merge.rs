@@ -1,8 +1,9 @@
-//! A transfer, at the copy that receives it.
+//! The receiving side of a transfer between replicas.
 //!
-//! Rows that are free are merged at once. One that a transaction holds is waited for afterwards, while no other is held: so merges take no part in deadlocks over rows.
+//! Unlocked rows are merged immediately. Locked rows are merged afterwards, one at a time and with no other row lock
+//! held, so a merge never takes part in a row lock deadlock.
 //!
-//! Invariant: the horizon is raised with the first row of a transfer, the clock with the last.
+//! Invariant: the horizon advances with the first row of a transfer, and the clock with the last.
 
 use super::{Before, Encoded, LeaderlessCopy, decode, encode, prefixed, wall_clock};
 use crate::kv::{LockWait, Txn, TxnOptions};
@@ -10,23 +11,27 @@ use atoll_model::leaderless::{Asked, Head, Item, Kind, Loss, Piece, Role, Standi
 use atoll_model::{Error, ErrorKind, Result};
 use std::time::Duration;
 
-/// How long a row's lock is waited for. Then the transfer fails, and the next one brings what has changed meanwhile too.
+/// Maximum wait for a row lock. On timeout the transfer fails, and the next transfer also includes the changes made in
+/// the meantime.
 pub(super) const PATIENCE: Duration = Duration::from_secs(1);
 
 impl LeaderlessCopy {
-    /// Takes a piece of a transfer, durably. Pieces come in their order, and none is left out. Unless it was asked [`Asked::Since`], the copy was [cleared](Self::clear).
+    /// Durably merges one chunk of a transfer. Chunks must arrive in order and without gaps. Unless the request was
+    /// [`Asked::Since`], the replica must have been [cleared](Self::clear).
     ///
     /// # Errors
-    /// `SerializationFailure`: the transfer is out of date, or by another definition; `LockTimeout`; those of writing.
+    /// Returns `SerializationFailure` if the transfer is out of date or uses a different table definition, and
+    /// `LockTimeout` if a row stays locked. Also fails if the write fails.
     pub async fn merge(&self, asked: &Asked, head: &Head, piece: Piece) -> Result<()> {
         let view = self.view();
         self.check_shape(&view, head.shape)?;
         let mut standing = self.recorded_standing(&view)?;
         drop(view);
-        // This one comparison makes late transfers and old stand-ins harmless: none brings a row back whose deletion is forgotten.
+        // The comparison with `floor` prevents delayed transfers and old stand-ins from resurrecting a row whose
+        // tombstone was purged.
         let needs_all = standing.role == Role::Void && matches!(asked, Asked::Since(_));
         if needs_all || !head.standing.clock.covers(&standing.floor) {
-            let message = format!("a transfer of table \"{}\" is out of date", self.codec.table().name);
+            let message = format!("replica transfer for table \"{}\" is out of date", self.codec.table().name);
             return Err(Error::new(ErrorKind::SerializationFailure, message));
         }
         standing.horizon.join(&head.standing.horizon);
@@ -51,14 +56,15 @@ impl LeaderlessCopy {
         }
         self.put_standing(&txn, &standing)?;
         txn.commit().await?;
-        // Not before: whoever is sent something by the old standing needs the log as it was.
+        // Truncate the log only after the commit, because transfers that start from the previous replica state still
+        // need these entries.
         self.drop_log(&logged_since, &standing.logged_since).await
     }
 
     fn complete(&self, standing: &mut Standing, asked: &Asked, head: &Head) {
         let sender = &head.standing;
         if head.is_whole {
-            // What has come is in no log here.
+            // The changes in a full transfer are not added to the local log.
             standing.logged_since.join(&sender.clock);
         }
         if !matches!(asked, Asked::Since(_)) {
@@ -71,14 +77,15 @@ impl LeaderlessCopy {
         standing.role = if stands_in { Role::StandIn } else { Role::Whole };
     }
 
-    /// `false`: it needs a lock that another transaction has, and has done nothing.
+    /// Merges one item. Returns false, without changing anything, if another transaction holds a required lock.
     async fn merge_item(&self, txn: &Txn, wait: LockWait, role: Role, head: &Head, item: &Item) -> Result<bool> {
         let is_merged = match item.kind {
             Kind::Row => self.merge_row(txn, wait, role, item).await?,
             Kind::Request => self.merge_request(txn, wait, role, &item.key, &item.state).await?,
             Kind::Loss => self.put_loss(txn, &item.key, &item.state).map(|_| true)?,
         };
-        // Also where nothing has changed here: a third copy may get it from this one alone.
+        // Log the item even if it changed nothing here, because this replica may be a third replica's only source for
+        // it.
         for origin in item.origins.iter().filter(|_| is_merged) {
             let position = head.standing.clock.get(*origin).to_be_bytes();
             txn.put(
@@ -102,7 +109,8 @@ impl LeaderlessCopy {
         let new = version.shown(rules);
         self.put_version(txn, &item.key, before, &version, new.is_some())?;
         self.show(txn, old, new).await?;
-        // What a stand-in or a new copy would find, a copy that serves finds as well.
+        // Only serving replicas record lost updates. They also detect any that a stand-in or a new replica would
+        // detect.
         for loss in version.losses(rules).iter().filter(|_| matches!(role, Role::Untouched | Role::Whole)) {
             if let Some(key) = self.note_loss(txn, &item.key, loss)? {
                 self.log_own(txn, Kind::Loss, &key)?;
@@ -111,8 +119,9 @@ impl LeaderlessCopy {
         Ok(true)
     }
 
-    /// Records a loss of a row. The answer is its key, if it is new: `[stamp][site][hash of the row's key and the columns]`. A write that loses
-    /// more later has another record, so that records never change.
+    /// Records a lost update of a row. If the record is new, returns its key:
+    /// `[stamp][site][hash of the row key and the columns]`. If the same write later loses more columns, it gets a
+    /// separate record, so records are immutable.
     pub(super) fn note_loss(&self, txn: &Txn, row: &[u8], loss: &Loss) -> Result<Option<Vec<u8>>> {
         let columns: Vec<&String> = loss.lost.iter().flatten().map(|(column, _)| column).collect();
         let hash = xxhash_rust::xxh3::xxh3_64(&encode(&(row, columns))?).to_be_bytes();
@@ -129,10 +138,10 @@ impl LeaderlessCopy {
         Ok(is_new)
     }
 
-    /// The table's lost updates that are known at this copy's site, each with the time at which it was noticed.
+    /// Returns the table's lost updates recorded at this site, each with the time of its detection.
     ///
     /// # Errors
-    /// Those of reading.
+    /// Yields an error if the read fails.
     pub fn losses(&self) -> impl Iterator<Item = Result<(Loss, u64)>> + use<> {
         prefixed(&self.view(), &self.record_key(Kind::Loss, &[])).map(|entry| decode(entry?.1.payload()))
     }

@@ -1,19 +1,24 @@
-//! A copy of a fragment of a leaderless table: its rows and indexes as those of any table, and beside them what it takes to merge with other copies.
+//! Storage for one replica of a fragment of a leaderless table. Rows and indexes are stored as for any table, alongside
+//! the metadata needed to merge with other replicas.
 //!
-//! | behind `[fragment]` | key | value |
+//! | after `[fragment]` | key | value |
 //! |---|---|---|
-//! | `FFF9` | | empty: the replica was searched for [base rows](base) |
+//! | `FFF9` | | empty; present once the replica has been checked for [base rows](base) |
 //! | `FFFA` | | the store's stale mark at the time when the replica became [trusted](trust) |
-//! | `FFFB` | | the [`Shape`] of the table, once its definition has changed |
-//! | `FFFC` | a row's key | its [`Version`], in which the row of a single write is left out. A row may have none: [`Version::initial`] |
-//! | `FFFD` | a row's key | a tombstone: the version of a row that is deleted. Scans of rows meet none |
-//! | `FFFE` | `[origin][position][kind][key]` | the log: that site has changed this, at that position or before |
-//! | `FFFF` | | the copy's [`Standing`]; its own position is that of its last entry in the log, if that is later |
+//! | `FFFB` | | the table's [`Shape`]; present once the definition has changed |
+//! | `FFFC` | row key | the row's [`Version`], without the row data if there is no conflict; if absent, [`Version::initial`] |
+//! | `FFFD` | row key | a tombstone, which is the version of a deleted row; not visible to row scans |
+//! | `FFFE` | `[origin][position][kind][key]` | a log entry: site `origin` changed `key` at or before `position` |
+//! | `FFFF` | | the replica's [`Standing`]; the last local log entry overrides its own position, if later |
 //!
-//! Requests and lost updates outlive a fragment that is split, and lie behind `[0: u32][kind: u16][table]`. Numbers in keys are big endian, values are `postcard`'s.
+//! Records of requests and lost updates must survive a fragment split, so they are stored under
+//! `[0: u32][kind: u16][table]`. Integers in keys are big-endian. Values are encoded with `postcard`.
 //!
-//! Invariants: a row, its index entries, its version and its entry in the log are written in one commit, under the row's lock; a clock is raised in the commit that
-//! brings the last of the changes which it covers. Whoever merges, forgets or clears does so alone: the standing has no lock.
+//! Invariants:
+//! - A row, its index entries, its version and its log entry are written in one commit, under the row lock.
+//! - A clock advances in the commit that writes the last of the changes that it covers.
+//! - The caller must not merge, garbage-collect or clear a replica concurrently, because no lock protects the replica
+//!   state record.
 
 mod base;
 mod forget;
@@ -44,47 +49,48 @@ const SHAPE: u16 = 0xFFFB;
 const VERSIONS: u16 = 0xFFFC;
 const TOMBSTONES: u16 = 0xFFFD;
 const LOG: u16 = 0xFFFE;
-/// The last, so that a purge which is interrupted leaves it.
+/// Sorts last, so that an interrupted purge leaves the replica state in place.
 const STANDING: u16 = 0xFFFF;
 
-/// Bytes of a key in the log before its position, and before its kind.
+/// Offsets of the position (`LOG_POSITION_OFFSET`) and the kind (`LOG_KIND_OFFSET`) in a log key.
 const LOG_ORIGIN: usize = 10;
 const LOG_POSITION: usize = LOG_ORIGIN + 8;
 
-/// A version whose rows are in their stored form.
+/// A version whose rows are in the storage encoding.
 type Encoded = Version<Vec<u8>>;
 
-/// One copy.
+/// One replica of a fragment of a leaderless table.
 #[derive(Clone)]
 pub struct LeaderlessCopy {
-    /// Where it is.
+    /// The store that holds the replica.
     pub store: Arc<Store>,
-    /// The key space of its site.
+    /// The key space of the replica's site.
     pub space: Arc<Space>,
-    /// Its table.
+    /// The codec of the table.
     pub codec: Arc<TableCodec>,
-    /// Its site.
+    /// The site that holds the replica.
     pub site: SiteId,
-    /// Its fragment.
+    /// The fragment ID.
     pub fragment: u32,
     /// Identifies the last time that the store was found blank or rolled back; 0 if it never was.
     pub stale_mark: u64,
 }
 
 impl LeaderlessCopy {
-    /// How far it is, and the timestamp of the snapshot in which that was so.
+    /// Returns the replica state and the timestamp of the snapshot that it was read from.
     ///
     /// # Errors
-    /// `DataCorrupted`, `Io`: as for everything here.
+    /// Returns `DataCorrupted` or `Io` if the read fails, as do all methods of this type.
     pub fn standing(&self) -> Result<(Standing, u64)> {
         let view = self.view();
         Ok((self.standing_in(&view)?, view.timestamp()))
     }
 
-    /// Notes that the table has a new definition, with the transaction that gives it one: no transfer goes by the old one afterwards.
+    /// Records a new table definition in the transaction that changes it. Afterwards, transfers that use the old
+    /// definition are rejected.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn redefine(&self, txn: &Txn, wait: LockWait, before: &Table) -> Result<()> {
         let table = self.codec.table();
         let has_siblings = table.leaderless().is_some_and(|options| options.conflict == Conflict::Vector);
@@ -99,7 +105,8 @@ impl LeaderlessCopy {
         let own = Shape::of(self.codec.table());
         let stored = view.get(&self.key(SHAPE, &[]))?.map(|stored| decode::<Shape>(stored.payload())).transpose()?;
         let fits = match stored {
-            // A replica that was restored has missed later changes. Whatever makes it whole again deletes the record.
+            // A replica restored from a backup has missed later schema changes. Recovering the replica deletes the
+            // outdated record.
             Some(stored) if stored != own => stored.precedes(own) && self.standing_in(view)?.role == Role::Void,
             _ => true,
         };
@@ -110,7 +117,7 @@ impl LeaderlessCopy {
         Err(Error::new(ErrorKind::SerializationFailure, message))
     }
 
-    /// Deletes the record of a definition that was replaced after the store's backup was taken.
+    /// Deletes the shape record if the table definition changed after the store's backup was taken.
     fn forget_old_shape(&self, txn: &Txn) -> Result<()> {
         let key = self.key(SHAPE, &[]);
         let stored = txn.latest(&self.space, &key)?.map(|stored| decode::<Shape>(stored.payload())).transpose()?;
@@ -128,7 +135,7 @@ impl LeaderlessCopy {
         Ok(standing)
     }
 
-    /// The standing without regard to the store's stale mark.
+    /// Reads the stored replica state, ignoring the store's stale mark.
     fn recorded_standing(&self, view: &View) -> Result<Standing> {
         let mut standing = stored_standing(view.get(&self.key(STANDING, &[]))?)?;
         let mut later = self.log(view, self.site, standing.clock.get(self.site) + 1, u64::MAX, true);
@@ -140,12 +147,13 @@ impl LeaderlessCopy {
     }
 
     fn put_standing(&self, txn: &Txn, standing: &Standing) -> Result<()> {
-        // Whoever keeps a standing knows by the fragment's version whether it still holds.
+        // Advance the fragment version, which invalidates cached copies of the replica state.
         txn.count(&self.space, self.fragment, 0, 0);
         txn.put(&self.space, &self.key(STANDING, &[]), &encode(standing)?)
     }
 
-    /// This copy as one that writes now. To be asked under the locks of the rows, as a deletion is forgotten under its row's.
+    /// Returns the context for a local write at the current time. The caller must hold the row locks, because a
+    /// tombstone is purged under its row's lock.
     fn writer(&self, txn: &Txn) -> Result<Writer> {
         let standing = stored_standing(txn.latest(&self.space, &self.key(STANDING, &[]))?)?;
         if standing.role == Role::Void {
@@ -155,7 +163,8 @@ impl LeaderlessCopy {
     }
 
     fn rules(&self) -> Result<Rules<'_>> {
-        Rules::of(self.codec.table()).ok_or_else(|| Error::internal("versions of a table that is not leaderless"))
+        Rules::of(self.codec.table())
+            .ok_or_else(|| Error::internal("row versions requested for a table that is not leaderless"))
     }
 
     fn view(&self) -> View {
@@ -172,7 +181,7 @@ impl LeaderlessCopy {
         key
     }
 
-    /// The key of a request or a loss.
+    /// Returns the storage key of a request record or a lost-update record.
     fn record_key(&self, kind: Kind, tail: &[u8]) -> Vec<u8> {
         [&key_prefix(0, kind as u16), &self.codec.table().id.0.to_be_bytes()[..], tail].concat()
     }
@@ -183,22 +192,23 @@ impl LeaderlessCopy {
         head
     }
 
-    /// The entries of an origin from one position to another, both included.
+    /// Scans the log entries of `origin` with positions in `from..=to`.
     fn log(&self, view: &View, origin: SiteId, from: u64, to: u64, reverse: bool) -> Scan {
         let at = |position: u64| [&self.log_head(origin)[..], &position.to_be_bytes()].concat();
         let end = if from <= to { to.saturating_add(1) } else { from };
         view.scan(Bound::Included(&at(from)), Bound::Excluded(&at(end)), reverse)
     }
 
-    /// Enters a change of this site's, at the position that the commit will have.
+    /// Appends a local change to the log. The position is assigned at commit.
     fn log_own(&self, txn: &Txn, kind: Kind, key: &[u8]) -> Result<()> {
-        // Others rely on a position once they have heard of it, so no crash may take it back.
+        // Other replicas rely on a position once they have received it, so it must survive a crash.
         txn.require_durable();
         txn.count(&self.space, self.fragment, 0, 0);
         txn.put(&self.space, &stamped_key(self.log_head(self.site), &[&[kind as u8], key].concat()), &[])
     }
 
-    /// The version of a row with all its rows, and the row that is shown. `None`: nothing is known of it.
+    /// Reads a row's version, including the data of all siblings, and the visible row. Returns `None` if there is
+    /// neither a row nor a tombstone.
     fn encoded(
         &self,
         get: impl Fn(&[u8]) -> Result<Option<Stored>>,
@@ -219,7 +229,7 @@ impl LeaderlessCopy {
         Ok(version.map(|row| self.codec.decode(row))?.completed(self.rules()?))
     }
 
-    /// The newest version of a row whose lock is held, and the row.
+    /// Reads the latest version of a row and the visible row. The caller must hold the row lock.
     fn version(&self, txn: &Txn, key: &[u8]) -> Result<(Version, Option<Row>)> {
         let Some((version, row)) = self.encoded(|key| txn.latest(&self.space, key), key)? else {
             return Ok((Version::default(), None));
@@ -227,7 +237,8 @@ impl LeaderlessCopy {
         Ok((self.decoded(&version)?, row.map(|row| self.codec.decode(row.payload())).transpose()?))
     }
 
-    /// Stores a version in the place of the one before. `lives`: whether a row is shown of it.
+    /// Replaces the stored version of a row. `is_live` is true if the version has a visible row, and false for a
+    /// tombstone.
     fn put_version(&self, txn: &Txn, key: &[u8], before: Before, version: &Version, lives: bool) -> Result<()> {
         let encoded = version.map(|row| {
             let mut encoded = vec![];
@@ -247,7 +258,7 @@ impl LeaderlessCopy {
     }
 }
 
-/// What was stored of a row before it is written.
+/// The stored state of a row before a write.
 #[derive(Clone, Copy)]
 enum Before {
     Nothing,
@@ -269,9 +280,9 @@ fn stored_standing(stored: Option<Stored>) -> Result<Standing> {
     stored.map_or_else(|| Ok(Standing::default()), |stored| decode(stored.payload()))
 }
 
-/// Position, kind and key of an entry of the log.
+/// Parses a log key into its position, kind and item key.
 fn log_entry(key: &[u8]) -> Result<(u64, Kind, &[u8])> {
-    let damaged = || corrupt("entry of a log");
+    let damaged = || corrupt("log entry");
     let position = key.get(LOG_ORIGIN..LOG_POSITION).and_then(|bytes| bytes.try_into().ok()).ok_or_else(damaged)?;
     let (kind, key) = key[LOG_POSITION..].split_first().ok_or_else(damaged)?;
     let kind = [Kind::Row, Kind::Request, Kind::Loss].into_iter().find(|known| *known as u8 == *kind);
@@ -288,7 +299,7 @@ fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    postcard::from_bytes(bytes).map_err(|_| corrupt("record of a leaderless table"))
+    postcard::from_bytes(bytes).map_err(|_| corrupt("leaderless table metadata"))
 }
 
 fn wall_clock() -> u64 {

@@ -1,9 +1,12 @@
-//! Requests that count once.
+//! Deduplication of requests by request ID.
 //!
-//! Each site that does a request at a fragment writes a record of it, `[length of the id: u8][id][fragment][site]`, which travels like a row. A site that has one for an id
-//! refuses the id. Sites that did not know of each other meet in their records: the one with the later dot takes its own increments back.
+//! Each site that executes a request on a fragment writes a record with the key `[ID length: u8][ID][fragment][site]`.
+//! Records replicate like rows. A site rejects an ID for which it has a record. If two sites execute the same request
+//! independently, they detect the duplicate when they exchange records. The site with the later dot then undoes its own
+//! increments.
 //!
-//! Invariant: a record is written, and its increments are taken back, under the lock of its id, and the latter in the commit that strikes them from it.
+//! Invariant: a record is written, and its increments are undone, under the lock on its request ID. The increments are
+//! undone in the same commit that removes them from the record.
 
 use super::forget::REQUESTS_KEPT;
 use super::{Before, LeaderlessCopy, decode, encode, prefixed, wall_clock};
@@ -15,19 +18,19 @@ use atoll_model::{Error, ErrorKind, Result, SiteId};
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
-/// The site in a record that a fragment has inherited in a split or a merge. No site has this id.
+/// The site ID in records that a fragment inherited in a split or merge. No real site has this ID.
 const INHERITED: SiteId = SiteId(0);
 
-/// Records that are passed on at a time.
+/// Maximum number of records per page.
 const PAGE: usize = 8192;
 
-/// In the place of an index, for the locks on ids.
+/// Pseudo index ID for the locks on request IDs.
 const LOCKS: u16 = 0xFFFF;
 
-/// Bytes of a record's key behind the id.
+/// Length of the part of a record key that follows the request ID.
 const BEHIND_ID: usize = 8;
 
-/// With the keys of their rows.
+/// Increments, each with the key of its row.
 pub(super) type Increments = Vec<(Vec<u8>, Increment)>;
 
 #[derive(Serialize, Deserialize)]
@@ -36,22 +39,22 @@ struct Record {
     increments: Increments,
 }
 
-/// The fragment at which the request of a record was done.
+/// Extracts from a record key the fragment on which the request was executed.
 pub(super) fn fragment_of(key: &[u8]) -> Option<u32> {
     key.last_chunk::<BEHIND_ID>()?.first_chunk().copied().map(u32::from_be_bytes)
 }
 
 fn id_key(id: &str) -> Result<Vec<u8>> {
-    let too_long = || Error::new(ErrorKind::InvalidParameterValue, "a request id has at most 255 bytes");
+    let too_long = || Error::new(ErrorKind::InvalidParameterValue, "request ID must be at most 255 bytes long");
     Ok([&[u8::try_from(id.len()).map_err(|_| too_long())?], id.as_bytes()].concat())
 }
 
 impl LeaderlessCopy {
-    /// The next records of this fragment's requests after a key; none at the end. Expired records are left out, so
-    /// that repeated splits do not keep them forever.
+    /// Returns the next page of this fragment's request records after the key `after`. The page is empty at the end.
+    /// Expired records are skipped, so that repeated splits do not retain them forever.
     ///
     /// # Errors
-    /// Those of reading.
+    /// Fails if the read fails.
     pub fn requests(&self, after: &[u8]) -> Result<Vec<RequestRecord>> {
         let prefix = self.record_key(Kind::Request, &[]);
         let (start, end) = (self.record_key(Kind::Request, after), after_prefix(prefix.clone()));
@@ -77,11 +80,11 @@ impl LeaderlessCopy {
     /// Durably records requests of another fragment as this fragment's, so that they also follow it when it moves.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn inherit_requests(&self, records: &[RequestRecord]) -> Result<()> {
         let txn = self.store.begin(TxnOptions::default());
         for RequestRecord { key, recorded_at } in records {
-            let id = key.split_last_chunk::<BEHIND_ID>().ok_or_else(|| corrupt("key of a request"))?.0;
+            let id = key.split_last_chunk::<BEHIND_ID>().ok_or_else(|| corrupt("request key"))?.0;
             let key = [id, &self.fragment.to_be_bytes(), &INHERITED.0.to_be_bytes()].concat();
             let record = Record { dot: Dot { stamp: *recorded_at, site: INHERITED }, increments: vec![] };
             txn.put(&self.space, &self.record_key(Kind::Request, &key), &encode(&record)?)?;
@@ -89,23 +92,24 @@ impl LeaderlessCopy {
         txn.commit().await.map(drop)
     }
 
-    /// Makes sure that no other transaction has done a request at this site, and waits for one that is at it.
+    /// Locks the request ID and checks that no other transaction has executed the request at this site. Waits for a
+    /// transaction that is still executing it.
     pub(super) async fn claim_request(&self, txn: &Txn, wait: LockWait, id: &str) -> Result<()> {
         let key = id_key(id)?;
         if !txn.lock(self.codec.locks(LOCKS), &key, LockMode::Exclusive, wait).await? {
             return Err(self.codec.not_available());
         }
-        // Committed ones alone: this transaction may have written under the id before.
+        // Check committed records only, because this transaction may already have written under the same ID.
         if prefixed(&self.view(), &self.record_key(Kind::Request, &key)).next().transpose()?.is_none() {
             return Ok(());
         }
-        Err(Error::new(ErrorKind::UniqueViolation, format!("request \"{id}\" was done before"))
-            .hint("There is nothing to try again. The next request needs another atoll.request_id.")
+        Err(Error::new(ErrorKind::UniqueViolation, format!("request \"{id}\" has already been executed"))
+            .hint("Do not retry this request. Set a new atoll.request_id for the next request.")
             .constraint(REQUEST_CONSTRAINT)
             .table(&self.codec.table().name))
     }
 
-    /// Adds what a transaction has written to the record of its request.
+    /// Adds a transaction's increments to the record of its request.
     pub(super) fn note_request(&self, txn: &Txn, id: &str, dot: Dot, increments: Increments) -> Result<()> {
         let key = self.own_record(&id_key(id)?);
         let mut record = self.record(txn, &key)?.unwrap_or(Record { dot, increments: vec![] });
@@ -114,7 +118,8 @@ impl LeaderlessCopy {
         self.log_own(txn, Kind::Request, &key)
     }
 
-    /// Takes another site's record. `false`: it needs a lock that another transaction has, and has done nothing.
+    /// Merges a request record from another site. Returns false, without changing anything, if another transaction
+    /// holds a required lock.
     pub(super) async fn merge_request(
         &self,
         txn: &Txn,
@@ -123,7 +128,7 @@ impl LeaderlessCopy {
         key: &[u8],
         state: &[u8],
     ) -> Result<bool> {
-        let id = key.split_last_chunk::<BEHIND_ID>().ok_or_else(|| corrupt("key of a request"))?.0;
+        let id = key.split_last_chunk::<BEHIND_ID>().ok_or_else(|| corrupt("request key"))?.0;
         if !txn.lock(self.codec.locks(LOCKS), id, LockMode::Exclusive, wait).await? {
             return Ok(false);
         }
@@ -131,12 +136,14 @@ impl LeaderlessCopy {
         if let Some(own) = self.record(txn, &own_key)?.filter(|own| own.dot > theirs.dot && !own.increments.is_empty())
         {
             for (row, _) in &own.increments {
-                // Writers take the row's lock first, so the two could wait for each other; the store then ends one.
+                // Writers lock the row before the request ID, so this can deadlock. The store then aborts one of the
+                // transactions.
                 if !self.lock(txn, row, wait).await? {
                     return Ok(false);
                 }
             }
-            // A copy that is filled anew gets what it has taken back before it lost that.
+            // Skip this on a replica that is being rebuilt. The rows that it receives already include the undo that it
+            // performed before losing its data.
             for (row, increment) in own.increments.iter().filter(|_| role != Role::Void) {
                 self.take_back(txn, row, increment).await?;
             }
@@ -144,7 +151,7 @@ impl LeaderlessCopy {
             txn.put(&self.space, &self.record_key(Kind::Request, &own_key), &encode(&struck)?)?;
         }
         if self.record(txn, key)?.is_none() {
-            // Only the site that made them can take them back.
+            // Store the record without increments, because only the site that made them can undo them.
             let known = Record { increments: vec![], ..theirs };
             txn.put(&self.space, &self.record_key(Kind::Request, key), &encode(&known)?)?;
         }

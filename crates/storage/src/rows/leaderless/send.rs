@@ -1,7 +1,7 @@
-//! A transfer, at the copy that sends it.
+//! The sending side of a transfer between replicas.
 //!
-//! Invariant: all of it is read from one snapshot, and has the state of everything that the snapshot's clock covers and the receiver's does not. A row that was changed
-//! many times goes once.
+//! Invariant: a transfer is read from one snapshot. It contains the state of every item that the snapshot's clock
+//! covers and the receiver's clock does not. A row that changed many times is sent once.
 
 use super::{LeaderlessCopy, ROWS, TOMBSTONES, encode, log_entry, prefixed, requests};
 use crate::kv::View;
@@ -9,20 +9,21 @@ use atoll_model::leaderless::{Asked, Clock, Head, Item, Kind, Piece, Role, Shape
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use std::collections::BTreeMap;
 
-/// A piece ends when it has so many bytes, or items.
+/// Limits on the bytes and on the number of items in one chunk.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECE_ITEMS: usize = 2000;
 
-/// Bytes of keys that are gathered from the log to leave out repetitions. Beyond that a row may go again.
+/// Memory limit for the keys that are buffered from the log for deduplication. Beyond this limit, a row may be sent
+/// more than once.
 const GATHERED_BYTES: usize = 16 << 20;
 
-/// What the memory of a gathered key is taken for, beside its bytes.
+/// Estimated memory overhead per buffered key, in bytes.
 const KEY_OVERHEAD: usize = 96;
 
-/// What has changed, and by which site if that is known.
+/// An iterator over changed items: their kind, key and, if known, origin site.
 type Keys = Box<dyn Iterator<Item = Result<(Kind, Vec<u8>, Option<SiteId>)>> + Send>;
 
-/// The pieces of a transfer.
+/// An iterator over the chunks of an outgoing transfer.
 pub struct Transfer {
     copy: LeaderlessCopy,
     view: View,
@@ -32,12 +33,13 @@ pub struct Transfer {
 }
 
 impl LeaderlessCopy {
-    /// Whether another copy has a commit of this site's that the site itself does not have: its disk has gone back.
+    /// Returns true if `remote_clock` includes a commit of this site that the site no longer has, which means that its
+    /// disk was rolled back.
     ///
-    /// To compare positions is not enough: after one more write this one's is ahead again.
+    /// Comparing positions is not enough, because one new write puts the local position ahead again.
     ///
     /// # Errors
-    /// Those of reading.
+    /// Fails if the read fails.
     pub fn has_lost(&self, theirs: &Clock) -> Result<bool> {
         let (view, position) = (self.view(), theirs.get(self.site));
         if position <= self.standing_in(&view)?.logged_since.get(self.site) {
@@ -46,10 +48,12 @@ impl LeaderlessCopy {
         Ok(self.log(&view, self.site, position, position, false).next().transpose()?.is_none())
     }
 
-    /// Begins a transfer. `None`: the receiver lacks deletions that are forgotten here, so it has gone back and has to begin anew.
+    /// Starts a transfer. Returns `None` if the receiver lacks deletions whose tombstones were purged here. Such a
+    /// receiver has been rolled back and must be rebuilt.
     ///
     /// # Errors
-    /// `SiteUnavailable`: this copy does not have what it takes; `SerializationFailure` while the table's definition changes.
+    /// Returns `SiteUnavailable` if this replica lacks the requested data, and `SerializationFailure` while the table
+    /// definition is changing.
     pub fn send(&self, asked: &Asked) -> Result<Option<(Head, Transfer)>> {
         let (view, shape) = (self.view(), Shape::of(self.codec.table()));
         self.check_shape(&view, shape)?;
@@ -61,7 +65,7 @@ impl LeaderlessCopy {
             Asked::Everything => None,
         };
         if standing.role == Role::Void || (standing.role == Role::StandIn && since.is_none()) {
-            let message = format!("a copy of table \"{}\" is not whole", self.codec.table().name);
+            let message = format!("replica of table \"{}\" is incomplete", self.codec.table().name);
             return Err(Error::new(ErrorKind::SiteUnavailable, message));
         }
         let keys = match since {
@@ -72,10 +76,10 @@ impl LeaderlessCopy {
         Ok(Some((head, Transfer { copy: self.clone(), view, keys, gathered: BTreeMap::new(), is_over: false })))
     }
 
-    /// Begins a transfer of all rows, even if the replica is void: for a fragment that has no good replica left.
+    /// Starts a transfer of all rows, even if the replica is void. Used when a fragment has no valid replica left.
     ///
     /// # Errors
-    /// Those of reading.
+    /// Fails if the read fails.
     pub fn send_stale(&self) -> Result<(Head, Transfer)> {
         let (view, shape) = (self.view(), Shape::of(self.codec.table()));
         let head = Head { is_whole: true, standing: self.standing_in(&view)?, shape };
@@ -117,13 +121,14 @@ impl Transfer {
                 bytes += size;
                 vec![]
             });
-            // The log is read origin by origin.
+            // The log is read one origin at a time, so duplicate origins are adjacent.
             origins.extend(origin.filter(|origin| origins.last() != Some(origin)));
         }
         Ok(())
     }
 
-    /// `None`: it is forgotten, so all copies have it.
+    /// Returns the encoded state of an item. Returns `None` if the item was purged, which implies that all replicas
+    /// have it.
     fn state(&self, kind: Kind, key: &[u8]) -> Result<Option<Vec<u8>>> {
         if kind != Kind::Row {
             return Ok(self.view.get(&self.copy.record_key(kind, key))?.map(|stored| stored.payload().to_vec()));

@@ -1,11 +1,11 @@
-//! Whether a replica can be trusted after its store was found blank or rolled back.
+//! Tracks whether a replica can be trusted after its store was found blank or rolled back.
 //!
-//! Such a store does not know which replicas it should hold, so the rule is inverted: the store gets a new *stale
-//! mark*, and a replica is trusted only if its trust record has that mark. The record is written when a replica is
-//! created or has caught up.
+//! Such a store has no record of which replicas it should hold, so it cannot mark them stale individually. Instead, the
+//! store gets a new *stale mark*, and a replica is trusted only if its trust record contains that mark. The record is
+//! written when a replica is created or has caught up.
 //!
-//! Invariant: an untrusted replica is [`Role::Void`] to everything outside the store. Its rows are kept until a good
-//! replica replaces them.
+//! Invariant: an untrusted replica is reported as [`Role::Void`] outside the store. Its rows are retained until data
+//! from a valid replica replaces them.
 
 use super::{LeaderlessCopy, STANDING, TRUST, decode, encode, stored_standing};
 use crate::kv::{LockMode, LockWait, Stored, Txn, TxnOptions};
@@ -13,10 +13,10 @@ use atoll_model::leaderless::{Role, Standing};
 use atoll_model::{Error, ErrorKind, Fragment, FragmentId, Result};
 
 impl LeaderlessCopy {
-    /// Checks that the newest rows, which locks and writes use, can be trusted.
+    /// Checks that the latest committed rows, which locks and writes operate on, can be trusted.
     ///
     /// # Errors
-    /// `SiteUnavailable` if the replica is stale.
+    /// Returns `SiteUnavailable` if the replica is stale.
     pub fn check_trusted(&self, txn: &Txn) -> Result<()> {
         if self.is_trusted(|key| txn.latest(&self.space, key))? { Ok(()) } else { Err(self.stale_error()) }
     }
@@ -24,7 +24,8 @@ impl LeaderlessCopy {
     /// Checks that the rows in a transaction's snapshot can be trusted.
     ///
     /// # Errors
-    /// `SiteUnavailable` if the replica is stale; `SerializationFailure` if it was stale when the snapshot was taken.
+    /// Returns `SiteUnavailable` if the replica is stale, and `SerializationFailure` if it was stale when the snapshot
+    /// was taken.
     pub fn check_snapshot_trusted(&self, txn: &Txn) -> Result<()> {
         if self.is_trusted(|key| txn.get(&self.space, key))? {
             return Ok(());
@@ -34,15 +35,16 @@ impl LeaderlessCopy {
         Err(Error::new(ErrorKind::SerializationFailure, message).hint("The transaction might succeed if retried."))
     }
 
-    /// Records, in the transaction that creates the replica, that it is newer than the stale mark.
+    /// Records, in the transaction that creates the replica, that the replica is newer than the stale mark.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn create(&self, txn: &Txn, wait: LockWait) -> Result<()> {
         if self.stale_mark == 0 {
             return Ok(());
         }
-        // The replica looks stale until the commit is applied here. The lock keeps it from being cleared meanwhile.
+        // The replica appears stale until the commit is applied here. The lock prevents it from being cleared in the
+        // meantime.
         self.lock_copy(txn, LockMode::Shared, wait).await?;
         // A restored store may still hold an earlier replica of a fragment that now moves back.
         match stored_standing(txn.latest(&self.space, &self.key(STANDING, &[]))?)?.role {
@@ -51,11 +53,12 @@ impl LeaderlessCopy {
         }
     }
 
-    /// Whether a stale replica can keep writes that only it has, by catching up from a replica with this standing
-    /// instead of being cleared. That is safe if it has lost none of its own commits and missed no forgotten deletion.
+    /// Returns true if a stale replica can catch up from a replica in state `source` instead of being cleared, which
+    /// preserves writes that exist only here. This is safe if the replica has lost none of its own commits and has
+    /// missed no deletion whose tombstone was purged.
     ///
     /// # Errors
-    /// Those of reading.
+    /// Fails if the read fails.
     pub fn can_resume(&self, source: &Standing) -> Result<bool> {
         let own = self.recorded_standing(&self.view())?;
         Ok(matches!(own.role, Role::Untouched | Role::Whole)
@@ -64,20 +67,20 @@ impl LeaderlessCopy {
             && !self.has_lost(&source.clock)?)
     }
 
-    /// Lifts the stale mark from a replica that has caught up. A replica that is void for another reason stays void.
+    /// Marks a replica that has caught up as trusted. A replica that is void for another reason stays void.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn trust(&self) -> Result<()> {
         let txn = self.store.begin(TxnOptions::default());
         self.put_trust(&txn)?;
         txn.commit().await.map(drop)
     }
 
-    /// Makes the replica whole with the rows that it has. Writes that it lacks up to its horizon are given up.
+    /// Declares the replica complete with the rows that it has. Missing writes up to its horizon are permanently lost.
     ///
     /// # Errors
-    /// Those of writing.
+    /// Fails if the write fails.
     pub async fn accept_loss(&self) -> Result<()> {
         let before = self.recorded_standing(&self.view())?;
         let standing = Standing {
@@ -87,7 +90,7 @@ impl LeaderlessCopy {
             merged_at: self.store.timestamp(),
             ..before.clone()
         };
-        // The rows may come from a backup that is older than an index.
+        // Rebuild the indexes, because the rows may come from a backup that predates an index.
         let indexes: Vec<u16> = self.codec.indexes.iter().map(|index| index.id).collect();
         for index in indexes {
             self.store.purge(&self.space, &self.key(index, &[]), 0).await?;
@@ -115,12 +118,13 @@ impl LeaderlessCopy {
         if self.stale_mark == 0 {
             return Ok(());
         }
-        // Invalidates cached standings.
+        // Invalidate cached copies of the replica state.
         txn.count(&self.space, self.fragment, 0, 0);
         txn.put(&self.space, &self.key(TRUST, &[]), &encode(&self.stale_mark)?)
     }
 
-    /// Whether the catalog gives this site no replica. At most it stands in, for which old data does no harm.
+    /// Returns true if the catalog allocates no replica to this site. The site can then only be a stand-in, for which
+    /// old data is harmless.
     pub(super) fn is_outside(&self) -> bool {
         self.definition().is_some_and(|fragment| fragment.written().all(|site| site != self.site))
     }
@@ -132,11 +136,12 @@ impl LeaderlessCopy {
             ErrorKind::SiteUnavailable,
             format!("a replica of fragment {fragment} of table \"{table}\" is stale"),
         )
-        .detail("It has lost writes, and serves again when it has been rebuilt from a good replica.")
+        .detail("The replica has lost writes. It will be available again after it is rebuilt from a valid replica.")
         .table(table)
     }
 
-    /// `None` also if another node sent the table's definition, which then lists no fragments.
+    /// Returns the fragment's catalog entry. Also returns `None` if the table definition came from another node,
+    /// because such a definition lists no fragments.
     fn definition(&self) -> Option<&Fragment> {
         self.codec.table().fragments.iter().find(|fragment| fragment.id == FragmentId(self.fragment))
     }

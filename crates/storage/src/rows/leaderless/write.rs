@@ -1,6 +1,7 @@
-//! What a transaction writes at a copy.
+//! A transaction's writes to a replica of a leaderless table.
 //!
-//! Invariant: a row is stored as its new version shows it, which may differ from what was given: sets are in order, and there are no siblings.
+//! Invariant: the stored row is derived from its new version and may differ from the input row: sets are sorted and
+//! there are no siblings.
 
 use super::requests::Increments;
 use super::{Before, Encoded, LOG, LeaderlessCopy, VERSIONS, decode, prefixed};
@@ -10,30 +11,34 @@ use crate::rows::{Change, TableCodec};
 use atoll_model::leaderless::{Dot, Kind, Role};
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 
-/// Bytes of a row at most: its version, with as many siblings as there may be copies that are cut off, has to fit into a message.
+/// Maximum size of a row in bytes. The row's version must fit in one message, even with one sibling for each replica
+/// that may be partitioned.
 const MAX_ROW: usize = 4 << 20;
 
-/// Bytes of the values of a key, or of an index's entry, at most: those of an entry may come from different writes, so each column has its part.
+/// Maximum size in bytes of the values of a key or index entry. The values of an index entry may come from different
+/// writes, so the limit is divided equally among its columns.
 const MAX_KEY: usize = 8 << 10;
 
 impl TableCodec {
-    /// Refuses a row of a leaderless table that could not be sent, or not be stored once it is merged with another: its fragment would wait for it for ever.
+    /// Rejects a row of a leaderless table that would be too large to send, or to store after a merge. Such a row would
+    /// block replication of its fragment forever.
     pub(crate) fn check_mergeable(&self, row: &[Value]) -> Result<()> {
         let too_long = |what: String, most: usize| {
-            let message = format!("{what} of leaderless table \"{}\" has more than {most} bytes", self.table.name);
+            let message =
+                format!("{what} of leaderless table \"{}\" exceeds the maximum size of {most} bytes", self.table.name);
             Err(Error::new(ErrorKind::ProgramLimit, message).table(&self.table.name))
         };
         let size = |(at, _): &(usize, SqlType)| row[*at].size() - size_of::<Value>();
         if row.iter().map(Value::size).sum::<usize>() > MAX_ROW {
-            return too_long("a row".to_owned(), MAX_ROW);
+            return too_long("row".to_owned(), MAX_ROW);
         }
         if self.key.iter().map(size).sum::<usize>() > MAX_KEY {
-            return too_long("a key".to_owned(), MAX_KEY);
+            return too_long("key".to_owned(), MAX_KEY);
         }
         for index in &self.indexes {
             let most = MAX_KEY / index.columns.len();
             if index.columns.iter().any(|column| size(column) > most) {
-                return too_long(format!("a value in index \"{}\"", index.name), most);
+                return too_long(format!("value in index \"{}\"", index.name), most);
             }
         }
         Ok(())
@@ -41,10 +46,12 @@ impl TableCodec {
 }
 
 impl LeaderlessCopy {
-    /// As [`TableCodec::apply`](crate::rows::TableCodec::apply). `request`: the id under which it is to count once.
+    /// Applies changes like [`TableCodec::apply`](crate::rows::TableCodec::apply), and updates the row versions and the
+    /// log. `request` is the request ID for deduplication.
     ///
     /// # Errors
-    /// The same; `UniqueViolation` if the request was done; `SiteUnavailable` while the copy is void.
+    /// Returns the errors of `apply`, `UniqueViolation` if the request was already executed, and `SiteUnavailable` if
+    /// the replica is void.
     pub async fn write(&self, txn: &Txn, wait: LockWait, changes: Vec<Change>, request: Option<&str>) -> Result<()> {
         self.lock_copy(txn, LockMode::Shared, wait).await?;
         self.check_trusted(txn)?;
@@ -68,7 +75,7 @@ impl LeaderlessCopy {
             let (mut version, old) = self.version(txn, &key)?;
             match (&old, is_insert) {
                 (Some(_), true) => return Err(self.codec.duplicate(None, &row)),
-                (None, false) => return Err(Error::internal("a change of a row that is not there")),
+                (None, false) => return Err(Error::internal("row to update or delete does not exist")),
                 _ => {}
             }
             let (rules, before) = (self.rules()?, Before::of(&version, old.as_ref()));
@@ -82,7 +89,8 @@ impl LeaderlessCopy {
         request.map_or(Ok(()), |request| self.note_request(txn, request, last, increments))
     }
 
-    /// Stores the rows again that show siblings, as these name the table's columns. A void copy will get all rows anew.
+    /// Rewrites the rows that expose siblings, because the sibling data contains column names. Skips a void replica,
+    /// which will receive all rows again.
     pub(super) async fn renew_siblings(&self, txn: &Txn, wait: LockWait) -> Result<()> {
         self.lock_copy(txn, LockMode::Shared, wait).await?;
         if self.standing()?.0.role == Role::Void {
@@ -102,19 +110,20 @@ impl LeaderlessCopy {
         Ok(())
     }
 
-    /// Takes the lock that writers share, and that keeps the copy from being cleared under them.
+    /// Acquires the replica lock. Writers hold it in shared mode, which prevents the replica from being cleared while
+    /// they are active.
     pub(super) async fn lock_copy(&self, txn: &Txn, mode: LockMode, wait: LockWait) -> Result<()> {
         let key = [self.fragment.to_be_bytes(), self.site.0.to_be_bytes()].concat();
         let is_locked = txn.lock(self.codec.locks(LOG), &key, mode, wait).await?;
         if is_locked { Ok(()) } else { Err(self.codec.not_available()) }
     }
 
-    /// Takes the lock of a row. `false`: another has it, and that was not to be waited for.
+    /// Locks a row. Returns false if another transaction holds the lock and `wait` does not allow waiting.
     pub(super) async fn lock(&self, txn: &Txn, key: &[u8], wait: LockWait) -> Result<bool> {
         txn.lock(self.codec.locks(0), key, LockMode::Exclusive, wait).await
     }
 
-    /// Puts a row whose lock is held, and its index entries, in the place of another.
+    /// Replaces the visible row `old` and its index entries with `new`. The caller must hold the row lock.
     pub(super) async fn show(&self, txn: &Txn, old: Option<Row>, new: Option<Row>) -> Result<()> {
         let change = match (old, new) {
             (None, None) => return Ok(()),
@@ -122,7 +131,7 @@ impl LeaderlessCopy {
             (Some(old), None) => Change::Delete(old),
             (Some(old), Some(new)) => Change::Update { old, new },
         };
-        // No index is unique, so there is nothing else to lock.
+        // Leaderless tables have no unique indexes, so no further locks are needed.
         self.codec.apply(self.at(txn, LockWait::Never), &[change]).await
     }
 }

@@ -1,8 +1,10 @@
-//! What has become of commits, for those whose answer was lost.
+//! Records the outcomes of commits, for clients that did not receive the response.
 //!
-//! Invariant: once it was said that a commit has not arrived, it is refused if it does. So "never" is as final as the other answers. The numbers of
-//! a run's commits grow, and what is forgotten is known by the greatest of them: of one that may have been forgotten nothing is said, and it is not carried out.
-//! Other runs have numbers of their own, by clocks of their own.
+//! Invariant: once a commit has been reported as not received, it is rejected if it arrives later. That outcome is
+//! therefore as final as the others.
+//!
+//! Each incarnation numbers its commits in increasing order, using its own clock. The highest evicted number is
+//! recorded. A commit that may have been evicted has an unknown outcome and is not executed.
 
 use crate::site::remote::wire::Outcome;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
@@ -10,39 +12,39 @@ use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use tokio::sync::Notify;
 
-/// Commits of a run that are remembered: those of seconds, at least.
+/// The number of commits recorded for each incarnation, enough for at least several seconds.
 const MOST: usize = 1 << 16;
 
-/// Commits that this process was asked for.
+/// The outcomes of the commits that this process has received.
 #[derive(Default)]
 pub(super) struct Commits {
-    /// By the runs that have asked.
+    /// The commits of each incarnation.
     known: Mutex<HashMap<u32, Known>>,
-    /// One has ended.
+    /// Signalled when a commit completes.
     ended: Notify,
 }
 
 #[derive(Default)]
 struct Known {
     fates: HashMap<u64, Fate>,
-    /// Their numbers, in the order in which they came.
+    /// The commit numbers in order of arrival.
     order: VecDeque<u64>,
-    /// The greatest number that was forgotten.
+    /// The highest commit number that has been evicted.
     forgotten: u64,
 }
 
 enum Fate {
     UnderWay,
     Ended(Result<Timestamp>),
-    /// Somebody has asked before it came.
+    /// The outcome was queried before the commit arrived.
     Refused,
 }
 
 impl Commits {
-    /// Makes a run's commit of this number, unless it was said that it has not come.
+    /// Runs a commit and records its outcome, unless it has already been reported as not received.
     ///
     /// # Errors
-    /// `SerializationFailure`: it is too late; those of the commit.
+    /// `SerializationFailure` if the commit arrived too late, or the error of the commit.
     pub(super) async fn make(
         &self,
         run: u32,
@@ -50,7 +52,7 @@ impl Commits {
         commit: impl Future<Output = Result<Timestamp>>,
     ) -> Result<Timestamp> {
         if !self.known.lock().entry(run).or_default().enter(number, Fate::UnderWay) {
-            return Err(Error::new(ErrorKind::SerializationFailure, "the commit has come too late, and is refused"));
+            return Err(Error::new(ErrorKind::SerializationFailure, "commit was rejected because it arrived too late"));
         }
         let outcome = commit.await;
         if let Some(fate) = self.known.lock().get_mut(&run).and_then(|known| known.fates.get_mut(&number)) {
@@ -60,13 +62,13 @@ impl Commits {
         outcome
     }
 
-    /// Forgets those of runs of which nothing is taken any more.
+    /// Removes the records of ended incarnations.
     pub(super) fn forget(&self, is_over: impl Fn(u32) -> bool) {
         self.known.lock().retain(|run, _| !is_over(*run));
         self.ended.notify_waiters();
     }
 
-    /// What has become of a run's commit; one that is under way is waited for.
+    /// Returns the outcome of a commit, waiting for it if it is in progress.
     pub(super) async fn outcome(&self, run: u32, number: u64) -> Outcome {
         loop {
             let ended = self.ended.notified();
@@ -89,7 +91,7 @@ impl Commits {
 }
 
 impl Known {
-    /// Remembers one that is new; false: it is not, or may not be.
+    /// Records a new commit. Returns false if it is already recorded or may have been evicted.
     fn enter(&mut self, number: u64, fate: Fate) -> bool {
         if number <= self.forgotten || self.fates.contains_key(&number) {
             return false;
@@ -114,7 +116,7 @@ mod tests {
 
     const RUN: u32 = 3;
 
-    /// Clocks may be as far apart as they like, and two nodes may commit in the same microsecond.
+    /// Node clocks may differ by any amount, and two nodes may commit in the same microsecond.
     #[tokio::test]
     async fn every_run_has_numbers_of_its_own() {
         let commits = Commits::default();
@@ -133,14 +135,14 @@ mod tests {
     async fn what_was_said_holds() {
         let commits = Commits::default();
         assert!(matches!(commits.outcome(RUN, 7).await, Outcome::Never));
-        let late = commits.make(RUN, 7, async { unreachable!("it was refused") }).await;
+        let late = commits.make(RUN, 7, async { unreachable!("a rejected commit must not run") }).await;
         assert_eq!(late.map_err(|e| e.kind()), Err(ErrorKind::SerializationFailure));
         assert!(matches!(commits.outcome(RUN, 7).await, Outcome::Never));
 
         let (end, coming) = tokio::sync::oneshot::channel();
         let making = commits.make(RUN, 8, async { coming.await.map_err(|e| Error::internal(e.to_string())) });
         let ending = async {
-            assert!(commits.outcome(RUN, 8).now_or_never().is_none(), "it is under way");
+            assert!(commits.outcome(RUN, 8).now_or_never().is_none(), "the commit should still be in progress");
             let (outcome, _) = tokio::join!(commits.outcome(RUN, 8), async { end.send(Timestamp(5)) });
             outcome
         };
@@ -160,6 +162,9 @@ mod tests {
             let outcome = commits.outcome(RUN, number).await;
             assert_eq!(matches!(outcome, Outcome::Forgotten), forgotten, "{number}: {outcome:?}");
         }
-        assert!(commits.make(RUN, 3, ready(Ok(Timestamp(1)))).await.is_err(), "it may have been refused before");
+        assert!(
+            commits.make(RUN, 3, ready(Ok(Timestamp(1)))).await.is_err(),
+            "a commit that may have been evicted must be rejected"
+        );
     }
 }

@@ -1,10 +1,10 @@
-//! A branch, as a conversation: the server's end.
+//! The server side of a branch's RPC stream.
 //!
-//! Commands are taken in their order. What is done at once, as most things are, is answered with what else came in the same message; what has to
-//! wait (for locks, for the disk) goes on beside the commands that follow.
+//! Commands are started in order. Most complete immediately, and their responses are sent together with those to the
+//! rest of the message. A command that has to wait for locks or the disk continues concurrently with later commands.
 //!
-//! Invariant: when the conversation ends, in whatever way, the branch is dropped with all that waits for it, and so rolled back; a commit or
-//! a prepare under way comes to its end first.
+//! Invariant: when the stream ends for any reason, the branch and its pending calls are dropped, which rolls it back. A
+//! commit or prepare in progress completes first.
 
 use super::Server;
 use super::requests::{self, Answer};
@@ -23,40 +23,41 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How often the client is told for whom its calls wait.
+/// The interval between reports of the lock owners that the branch is waiting for.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Batches that wait to be sent, of all scans together.
+/// The maximum number of batches queued for sending, across all scans.
 const BATCHES: usize = 4;
 
-/// A request that goes on beside others.
+/// A request that runs concurrently with later ones.
 type Call = Abortable<BoxFuture<'static, (u64, Result<Answer>)>>;
 
-/// A conversation under way.
+/// The server's state for one stream.
 pub(super) struct Talk {
     server: Arc<Server>,
-    /// In whose name.
+    /// The client's epoch and incarnation.
     sender: Sender,
     opening: Opening,
-    /// Begun with the first command that needs it.
+    /// Started by the first command that needs it.
     branch: Option<Arc<dyn Branch>>,
-    /// What the branch calls the savepoints.
+    /// The branch's savepoint ids, indexed by the client's savepoint number.
     savepoints: Vec<u64>,
     calls: FuturesUnordered<Call>,
     calling: HashMap<u64, AbortHandle>,
     scans: HashMap<u64, Scanning>,
-    /// Where scans bring what they read.
+    /// The channel through which scan tasks deliver their frames.
     rest: mpsc::Sender<Portion>,
     batches: mpsc::Receiver<Portion>,
-    /// For whom the branch waits, as the client knows it.
+    /// The blocking lock owners last reported to the client.
     blocked: Vec<u64>,
     out: Outbox,
 }
 
 impl Talk {
-    /// Reads how a conversation begins. What is behind that in the message is left.
+    /// Parses the first frame of a stream, and returns the rest of the message too.
     pub(super) fn open(server: &Arc<Server>, mut message: Bytes) -> Result<(Sender, Talk, Bytes)> {
-        let first = Inbox::default().frame(&mut message)?.ok_or_else(|| wire::damaged(&"it has no beginning"))?;
+        let first =
+            Inbox::default().frame(&mut message)?.ok_or_else(|| wire::damaged(&"the opening frame is missing"))?;
         let mut first = &first[..];
         let sender: Sender = wire::read(&mut first)?;
         sender.check()?;
@@ -78,12 +79,12 @@ impl Talk {
         Ok((sender, talk, message))
     }
 
-    /// Whether it is about no branch.
+    /// Returns true if this is a shared stream, which has no branch.
     pub(super) fn is_beside(&self) -> bool {
         self.opening.site == BESIDE
     }
 
-    /// Does what the client says, until it has no more to say.
+    /// Executes the client's commands until it closes the stream.
     pub(super) async fn hold(mut self, mut message: Bytes, conversation: Conversation) -> Result<()> {
         let Conversation { outgoing, mut incoming } = conversation;
         let mut inbox = Inbox::default();
@@ -154,7 +155,7 @@ impl Talk {
             Command::Ask(number, Request::Query(query)) => {
                 let branch = self.branch().await?;
                 let server = &self.server;
-                // Waited for, as commands behind it may write.
+                // Wait until the query has started, because later commands may write.
                 let stream = match query.map_replicas(|at| server.definitions.replica(at)) {
                     Ok(query) => server.host.query(&branch, query).await,
                     Err(error) => Err(error),
@@ -185,7 +186,7 @@ impl Talk {
         Ok(branch)
     }
 
-    /// Answers at once if that can be done without waiting.
+    /// Responds immediately if the call completes without waiting. Otherwise runs it concurrently.
     fn call(&mut self, number: u64, mut call: BoxFuture<'static, (u64, Result<Answer>)>) -> Result<()> {
         if let Some((_, answer)) = (&mut call).now_or_never() {
             return self.answer(number, &answer);
@@ -197,7 +198,7 @@ impl Talk {
     }
 
     fn end(&mut self, ended: Result<(u64, Result<Answer>), Aborted>) -> Result<()> {
-        // Nobody waits for what was given up.
+        // A cancelled request gets no response.
         if let Ok((number, answer)) = ended {
             self.calling.remove(&number);
             self.answer(number, &answer)?;

@@ -1,8 +1,9 @@
-//! A node's embedded sites, used by other nodes.
+//! Serves a node's embedded sites to other nodes.
 //!
-//! Invariants: an epoch is admitted by the host, durably, before anything is done in it. From then on nothing is done in an older one: its
-//! conversations end, and their branches are rolled back unless they are prepared. So it is with a node's run that is over, and with all
-//! others while the sites are [closed](SiteServer::close).
+//! Invariants: the host durably admits an epoch before any request in it is executed. After that, no request of an
+//! older epoch is executed. Its streams are closed and their branches rolled back unless they are prepared. The same
+//! applies to a node incarnation that has ended, and to all other nodes while the server is
+//! [closed](SiteServer::close).
 
 mod commits;
 mod conversation;
@@ -30,62 +31,65 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Who has the sites.
+/// The owner of the sites that a [`SiteServer`] serves.
 #[dyn_async]
 pub trait Host: Send + Sync {
-    /// Begins to compute the answer to a query over copies that this branch reads, as they are for it when this returns.
+    /// Starts a query over replicas in this branch. The query sees the branch's state as of when this returns.
     ///
     /// # Errors
-    /// As [`Branch::query`].
+    /// The errors of [`Branch::query`].
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream>;
 
-    /// Admits a coordinator's epoch: when this returns, it is durable that older ones are refused, whatever is under way in them.
+    /// Admits a coordinator's epoch. When this returns, older epochs are durably fenced, including their operations in
+    /// progress.
     ///
     /// # Errors
-    /// `CoordinatorChanged`: a newer one was admitted before.
+    /// `CoordinatorChanged` if a newer epoch has been admitted.
     async fn admit(&self, epoch: u64) -> Result<()>;
 
-    /// A site, to be used in an epoch that was admitted. Tables come to an embedded one without their lists of fragments.
+    /// Returns a site for use in an admitted epoch. Table definitions passed to an embedded site omit their fragment
+    /// lists.
     ///
     /// # Errors
-    /// `CoordinatorChanged`; those of opening it.
+    /// `CoordinatorChanged` if the epoch has ended, or an error from opening the site.
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>>;
 }
 
-/// Answers for the service [`Sites`](atoll_ports::transport::Service::Sites). Where it is called, it reads rows for nobody's branch; all else it does among the workers of the runtime in which it was
-/// made.
+/// The RPC handler of the [`Sites`](atoll_ports::transport::Service::Sites) service. Point reads outside a branch run
+/// on the calling event loop. Branches run on the workers of the runtime in which the server was created.
 pub struct SiteServer(Arc<Server>);
 
-/// What conversations share.
+/// The state that all streams share.
 struct Server {
     host: Arc<dyn Host>,
     workers: Handle,
-    /// Tells this process from the one before.
+    /// A random id that distinguishes this process from earlier ones.
     run: u64,
     definitions: Definitions,
     commits: Commits,
-    /// The newest epoch that this process has heard of, once it is admitted.
+    /// The newest epoch that this process has admitted.
     epoch: watch::Sender<u64>,
-    /// Held while one is being admitted.
+    /// Held while an epoch is being admitted.
     admission: tokio::sync::Mutex<()>,
-    /// Whose requests are refused.
+    /// The known incarnations. Requests from ended ones are rejected.
     runs: watch::Sender<Runs>,
-    /// Of whom nothing is under way any more either.
+    /// The state up to which ended incarnations also have no operations in progress.
     refused: tokio::sync::Mutex<Runs>,
-    /// This node keeps its sites to itself.
+    /// True if requests from other nodes are rejected.
     closed: watch::Sender<bool>,
     began: Instant,
-    /// When another node has last said something about rows, in microseconds since then.
+    /// The time of the last message on a stream from another node, in microseconds since `began`.
     heard: AtomicU64,
-    /// Until when rows are not read where they are asked for, in the same way: the last one had to come from a disk.
+    /// The time until which point reads are sent to the workers, in microseconds since `began`. Set after a slow read,
+    /// which probably went to disk.
     waits_for_disk: AtomicU64,
 }
 
 impl SiteServer {
-    /// Serves the sites of a host.
+    /// Creates a server for the sites of a host.
     ///
     /// # Panics
-    /// Outside of a Tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     pub fn new(host: Arc<dyn Host>) -> Arc<Self> {
         Arc::new(SiteServer(Arc::new(Server {
             host,
@@ -104,37 +108,41 @@ impl SiteServer {
         })))
     }
 
-    /// Takes nothing more from runs that are over. What they have prepared stays. `epoch`: in which this node takes part.
+    /// Fences the incarnations that have ended. Their prepared transactions remain. `epoch` is this node's current
+    /// epoch.
     ///
     /// # Errors
-    /// `CoordinatorChanged`: a newer epoch was admitted, so nothing is taken from them anyway.
+    /// `CoordinatorChanged` if a newer epoch has been admitted, which fences them too.
     pub async fn learn(&self, runs: &Runs, epoch: u64) -> Result<()> {
         self.0.learn(runs, epoch).await
     }
 
-    /// What this node knows of runs, for [others](super::RemoteNode::new) to hear.
+    /// Subscribes to the known incarnations, which [clients](super::RemoteNode::new) pass on to other nodes.
     pub fn runs(&self) -> watch::Receiver<Runs> {
         self.0.runs.subscribe()
     }
 
-    /// Keeps the sites from all other nodes until they are [opened](SiteServer::open) again. What others have under way there has ended when this returns, but for
-    /// what is prepared. `epoch`: the last that this node knows. The answer is when another node has last used the sites; `None`: never.
+    /// Rejects all other nodes until the server is [reopened](SiteServer::open). `epoch` is the latest one known to
+    /// this node.
+    ///
+    /// When this returns, other nodes' transactions have ended unless they are prepared. Returns the time at which
+    /// another node last used the sites, or `None` if none has.
     ///
     /// # Errors
-    /// `CoordinatorChanged`: somebody has used them in a newer epoch.
+    /// `CoordinatorChanged` if the sites have been used in a newer epoch.
     pub async fn close(&self, epoch: u64) -> Result<Option<Instant>> {
         self.0.closed.send_replace(true);
         self.0.host.admit(epoch).await?;
         Ok(self.last_used())
     }
 
-    /// When another node has last used the sites.
+    /// Returns the time at which another node last used the sites.
     pub fn last_used(&self) -> Option<Instant> {
         let heard = self.0.heard.load(Ordering::Relaxed);
         (heard > 0).then(|| self.0.began + Duration::from_micros(heard))
     }
 
-    /// Serves other nodes again.
+    /// Resumes serving other nodes.
     pub fn open(&self) {
         self.0.closed.send_replace(false);
     }
@@ -147,14 +155,14 @@ impl fmt::Debug for SiteServer {
 }
 
 impl Server {
-    /// Lets somebody in who speaks in the name of an epoch.
+    /// Admits a request's epoch if it is new, and rejects it if it is outdated.
     async fn admit(&self, epoch: u64) -> Result<()> {
         if epoch > *self.epoch.borrow() {
             let _one = self.admission.lock().await;
             if epoch > *self.epoch.borrow() {
                 self.host.admit(epoch).await?;
                 self.epoch.send_replace(epoch);
-                // Nobody asks for them any more.
+                // Outcomes from older epochs can no longer be queried.
                 self.commits.forget(|_| true);
             }
         }
@@ -169,7 +177,7 @@ impl Server {
         let mut refused = self.refused.lock().await;
         let known = self.runs.borrow().clone();
         if *refused != known {
-            // Goes the way of commits, so those that were taken before have come to their end.
+            // Admission goes through the commit queue, so it waits for the commits that were already accepted.
             self.host.admit(epoch).await?;
             self.commits.forget(|run| known.is_over(run));
             *refused = known;
@@ -181,7 +189,7 @@ impl Server {
         if *self.closed.borrow() { Err(closed()) } else { Ok(()) }
     }
 
-    /// Notes that another node uses the sites.
+    /// Records that another node has just used the sites.
     fn hears(&self) {
         self.heard.store(self.now().max(1), Ordering::Relaxed);
     }
@@ -196,17 +204,17 @@ impl Server {
         self.admit(sender.epoch).await?;
         tokio::select! {
             biased;
-            // The sender is here, so it does not fail.
+            // This cannot fail, because `self` owns the sender.
             _ = closes.wait_for(|closed| *closed) => Err(closed()),
             () = self.outlast(sender) => Err(changed()),
             held = talk.hold(opening, conversation) => held,
         }
     }
 
-    /// Resolves when nothing is taken in this name any more.
+    /// Completes when the sender's epoch or incarnation has ended.
     async fn outlast(&self, Sender { epoch, run, .. }: Sender) {
         let (mut epochs, mut runs) = (self.epoch.subscribe(), self.runs.subscribe());
-        // The senders are here, so they do not fail.
+        // These cannot fail, because `self` owns the senders.
         tokio::select! {
             _ = epochs.wait_for(|newest| *newest > epoch) => {}
             _ = runs.wait_for(|runs| runs.is_over(run)) => {}
@@ -215,27 +223,28 @@ impl Server {
 }
 
 fn changed() -> Error {
-    Error::new(ErrorKind::CoordinatorChanged, "another node coordinates the cluster now")
-        .hint("Connect again, and run the transaction again.")
+    Error::new(ErrorKind::CoordinatorChanged, "another node is now the cluster coordinator")
+        .hint("Reconnect and retry the transaction.")
 }
 
 fn closed() -> Error {
     Error::new(
         ErrorKind::SiteUnavailable,
-        "it reaches no majority of the cluster's nodes, and keeps its sites to itself",
+        "the node cannot reach a majority of the cluster and does not serve its sites to other nodes",
     )
 }
 
 #[dyn_async]
 impl Answerer for SiteServer {
-    /// Admits an epoch, takes note of runs that are over, and says which process this is, and what it understands.
+    /// Handles a probe: admits its epoch, records ended incarnations, and returns this process's id and protocol
+    /// version.
     async fn answer(&self, _: NodeId, question: Bytes) -> Result<Bytes> {
         let mut question = &question[..];
         let sender: Sender = wire::read(&mut question)?;
         sender.check()?;
         self.0.check_open()?;
         self.0.admit(sender.epoch).await?;
-        // Nodes of an earlier version say no more.
+        // Nodes with an earlier protocol version do not send incarnations.
         if !question.is_empty() {
             self.0.learn(&wire::read(&mut question)?, sender.epoch).await?;
         }
@@ -254,7 +263,7 @@ impl Answerer for SiteServer {
         }
         match self.0.workers.spawn(holding).await {
             Ok(held) => held,
-            // Otherwise the workers have ended, and this process does as well.
+            // If the task did not panic, the runtime is shutting down.
             Err(gone) => gone.try_into_panic().map_or_else(|_| Err(closed()), |panic| std::panic::resume_unwind(panic)),
         }
     }

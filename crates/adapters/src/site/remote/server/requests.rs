@@ -1,4 +1,4 @@
-//! What requests do, and what they are answered by.
+//! Executes requests and builds their responses.
 
 use super::Server;
 use super::update::update_row;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::task::JoinError;
 
-/// Answers, which do not say what they are: whoever has asked knows.
+/// The body of a response. It is serialized without a tag, because the request determines its type.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(super) enum Answer {
@@ -33,7 +33,7 @@ pub(super) enum Answer {
     Outcome(Outcome),
 }
 
-/// Does what a branch is asked for by a run.
+/// Executes a request on a branch, on behalf of the given incarnation.
 pub(super) async fn answer(
     server: Arc<Server>,
     run: u32,
@@ -68,12 +68,12 @@ pub(super) async fn answer(
         }
         Request::Prepare(name) => Answer::Done(to_its_end(async move { branch.prepare(&name).await }).await?),
         Request::Scan(..) | Request::Query(_) | Request::Beside(_) => {
-            return Err(Error::internal("a request that is answered elsewhere"));
+            return Err(Error::internal("unexpected request type for a branch call"));
         }
     })
 }
 
-/// Answers what is about no branch.
+/// Executes a request that belongs to no branch.
 pub(super) async fn answer_beside(server: Arc<Server>, sender: Sender, question: Question<'static>) -> Result<Answer> {
     let epoch = sender.epoch;
     let site = |id| server.host.site(id, epoch);
@@ -90,20 +90,21 @@ pub(super) async fn answer_beside(server: Arc<Server>, sender: Sender, question:
             let site = site(id)?;
             Answer::Finished(to_its_end(async move { site.finish(&name, commit).await }).await?)
         }
-        Question::Outcome { run, commit } if run == server.run => {
+        Question::Outcome { run: process_id, commit } if process_id == server.run => {
             Answer::Outcome(server.commits.outcome(sender.run, commit).await)
         }
         Question::Outcome { .. } => Answer::Outcome(Outcome::Forgotten),
     })
 }
 
-/// For how many microseconds rows are read on the event loop that they are asked for on: others wait there, also for signs of life.
+/// How long, in microseconds, point reads may run on the event loop that received them. Longer reads would delay other
+/// requests, including heartbeats.
 const MOMENT: u64 = 500;
 
-/// For how many microseconds no more are read there after that was not enough.
+/// How long, in microseconds, point reads are sent to the workers after that limit was exceeded.
 const PAUSE: u64 = 50_000;
 
-/// Committed rows, all in one snapshot, which is taken after each of them was asked for.
+/// Reads committed rows in one snapshot, which is taken after all of them were requested.
 async fn read(server: &Arc<Server>, epoch: u64, rows: Vec<Wanted<'static>>) -> Result<Vec<Result<Option<Row>>>> {
     let Some(first) = rows.first() else { return Ok(vec![]) };
     let options = BranchOptions { read_only: true, ..BranchOptions::default() };
@@ -137,7 +138,7 @@ async fn read_one(
     branch: &dyn Branch,
     Wanted { at, key, columns }: Wanted<'static>,
 ) -> Result<Option<Row>> {
-    // Such a read is all that its statement does.
+    // The read is its statement's only operation, so a failure here has no effects.
     let at = server.definitions.replica(at).map_err(Error::before_any_effect)?;
     let mut row = branch.get(&at, &key).await?;
     for (position, value) in row.iter_mut().flatten().enumerate() {
@@ -148,11 +149,12 @@ async fn read_one(
     Ok(row)
 }
 
-/// Goes on, whether or not anybody waits for it: what decides a transaction is not to be given up half done.
+/// Runs `work` in a separate task, so that it completes even if the caller is cancelled. Deciding a transaction must
+/// not be interrupted.
 async fn to_its_end<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
     tokio::spawn(work).await.unwrap_or_else(|panic| Err(panicked(&panic)))
 }
 
 fn panicked(panic: &JoinError) -> Error {
-    Error::internal(format!("what another node has asked for: {panic}"))
+    Error::internal(format!("task for a request from another node failed: {panic}"))
 }

@@ -1,7 +1,7 @@
-//! The server's end of a scan.
+//! The server side of a scan.
 //!
-//! What is there at once, as a few rows are, goes with the answer to the request. The rest is read by a task of its own, beside others of the
-//! branch, and no further ahead than the client allows.
+//! Batches that are available immediately, as in a small scan, are sent with the response. A separate task reads the
+//! rest concurrently with the branch's other requests, as far ahead as the client's credit allows.
 
 use crate::site::remote::frames::Outbox;
 use crate::site::remote::wire::{self, Part, WINDOW};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
-/// A scan whose rest is read by a task. Dropping this ends it.
+/// A scan that continues in a task. Dropping it aborts the task.
 pub(super) struct Scanning {
     allowed: Arc<Semaphore>,
     reading: AbortHandle,
@@ -28,9 +28,9 @@ impl Scanning {
         Scanning { allowed, reading }
     }
 
-    /// The client has used up so many batches.
+    /// Adds credit for batches that the client has consumed.
     pub(super) fn allow(&self, batches: u32) {
-        // No more than there were: whoever says otherwise gets what it can hold.
+        // A client cannot have consumed more than one window, so cap the credit.
         let allowed = (batches as usize).min(WINDOW as usize);
         self.allowed.add_permits(allowed);
     }
@@ -42,21 +42,21 @@ impl Drop for Scanning {
     }
 }
 
-/// What a scan's task has read.
+/// The frames that a scan task has produced.
 pub(super) struct Portion {
     pub(super) frames: Outbox,
-    /// The scan's number, if this was all.
+    /// The scan's request number, if these are its last frames.
     pub(super) last_of: Option<u64>,
 }
 
-/// Batches on their way into frames.
+/// Encodes a scan's batches as frames.
 struct Batches {
     number: u64,
     stream: BatchStream,
     encoder: Option<StreamEncoder>,
 }
 
-/// Answers a scan: with all that is there, or with what is there at once, and a task for the rest.
+/// Starts a scan. Writes the batches that are available immediately, and spawns a task if there may be more.
 pub(super) fn begin(
     number: u64,
     stream: Result<BatchStream>,
@@ -71,7 +71,7 @@ pub(super) fn begin(
     let mut sent = 0;
     while sent < WINDOW {
         let Some(next) = batches.stream.next().now_or_never() else { break };
-        // After a full one, more of them are to be expected, and others of this branch wait.
+        // A full batch suggests a large scan, which would delay the branch's other requests.
         let is_full = matches!(&next, Some(Ok(batch)) if batch.num_rows() >= size);
         if !batches.write(next, out)? {
             return Ok(None);
@@ -84,7 +84,7 @@ pub(super) fn begin(
     Ok(Some(Scanning::start(batches, WINDOW - sent, rest)))
 }
 
-/// Answers a query: what has to be computed first is no matter of a moment, and others of this branch need not wait for it.
+/// Starts a query entirely in a task, so that its computation does not delay the branch's other requests.
 pub(super) fn beside(
     number: u64,
     stream: Result<BatchStream>,
@@ -99,11 +99,11 @@ pub(super) fn beside(
 
 async fn go_on(mut batches: Batches, allowed: Arc<Semaphore>, to: mpsc::Sender<Portion>) {
     loop {
-        // Whoever asked would wait for ever for a task that has panicked.
+        // Report a panic as an error. Otherwise the client would wait forever.
         let next = AssertUnwindSafe(batches.stream.next()).catch_unwind().await;
-        let next = next.unwrap_or_else(|_| Some(Err(Error::internal("a scan has panicked"))));
+        let next = next.unwrap_or_else(|_| Some(Err(Error::internal("scan task panicked"))));
         if matches!(next, Some(Ok(_))) {
-            // Never closed.
+            // The semaphore is never closed.
             let Ok(permit) = allowed.acquire().await else { return };
             permit.forget();
         }
@@ -117,7 +117,7 @@ async fn go_on(mut batches: Batches, allowed: Arc<Semaphore>, to: mpsc::Sender<P
 }
 
 impl Batches {
-    /// Writes what comes next; false: it was the last.
+    /// Writes the next batch, error or end marker. Returns false if the scan has ended.
     fn write(&mut self, next: Option<Result<RecordBatch>>, out: &mut Outbox) -> Result<bool> {
         let written = match next {
             Some(Ok(batch)) => self.batch(&batch, out).map(|()| true),
@@ -131,7 +131,7 @@ impl Batches {
     }
 
     fn batch(&mut self, batch: &RecordBatch, out: &mut Outbox) -> Result<()> {
-        let failed = |e| Error::internal(format!("a batch for another node: {e}"));
+        let failed = |e| Error::internal(format!("could not encode batch for another node: {e}"));
         let encoder = match &mut self.encoder {
             Some(encoder) => encoder,
             none => none.insert(StreamEncoder::try_new(&batch.schema()).map_err(failed)?),
@@ -142,7 +142,7 @@ impl Batches {
             wire::write(&Ok::<_, Error>(Part::Batch), to)?;
             to.reserve(portions.iter().map(|portion| portion.len()).sum());
             portions.iter().for_each(|portion| to.extend_from_slice(portion));
-            // Who decodes it looks at a batch without bytes only if something comes after it.
+            // The decoder returns a batch with an empty body only once another byte follows it.
             to.push(0);
             Ok(())
         })

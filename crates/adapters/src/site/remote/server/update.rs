@@ -1,14 +1,14 @@
-//! An update of one row by expressions over it, in one request.
+//! Updates one row from expressions over its columns, in a single request.
 //!
-//! Invariant: the expressions are whole numbers' sums, differences and products, all of one type, so they are here what they are everywhere, and an
-//! overflow is the same error.
+//! Invariant: the expressions contain only addition, subtraction and multiplication of integers of one type. They
+//! therefore give the same results and overflow errors here as in the executor.
 
 use crate::site::remote::wire::damaged;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::query::{Arithmetic, SiteExpr};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 
-/// Locks the row with this key, and writes it as the expressions say. Whether there is one.
+/// Locks the row with the given key and applies the assignments. Returns false if the row does not exist.
 pub(super) async fn update_row(
     branch: &dyn Branch,
     at: &Replica,
@@ -19,7 +19,7 @@ pub(super) async fn update_row(
     let Some(old) = locked.pop().and_then(|locked| locked.row) else { return Ok(false) };
     let mut new = old.clone();
     for (position, expr) in set {
-        *new.get_mut(*position).ok_or_else(|| damaged(&"there is no such column"))? = value(&old, expr)?;
+        *new.get_mut(*position).ok_or_else(|| damaged(&"column position is out of range"))? = value(&old, expr)?;
     }
     branch.apply(at, vec![RowChange::Update { old, new }]).await?;
     Ok(true)
@@ -28,7 +28,7 @@ pub(super) async fn update_row(
 fn value(row: &[Value], expr: &SiteExpr) -> Result<Value> {
     match expr {
         SiteExpr::Column { position, .. } => {
-            row.get(*position).cloned().ok_or_else(|| damaged(&"there is no such column"))
+            row.get(*position).cloned().ok_or_else(|| damaged(&"column position is out of range"))
         }
         SiteExpr::Value(_, value) => Ok(value.clone()),
         SiteExpr::Arithmetic(how, left, right, ty) => {
@@ -54,5 +54,5 @@ fn value(row: &[Value], expr: &SiteExpr) -> Result<Value> {
 }
 
 fn unknown(expr: &SiteExpr) -> Error {
-    Error::unsupported(format!("{expr:?} in an update of one row is not supported"))
+    Error::unsupported(format!("{expr:?} is not supported in a single-row update"))
 }

@@ -1,6 +1,7 @@
-//! A table's definition as nodes of version 2 read it: field by field, without names.
+//! The encoding of a table definition for nodes of version 2: its fields in order, without names.
 //!
-//! Invariant: these are the fields that [`Table`] had then, in their order; what it has got since is nothing that a copy needs.
+//! Invariant: these are exactly the fields that [`Table`] had in that version, in the same order. A replica needs none
+//! of the later fields.
 
 use atoll_model::{
     Check, Column, ColumnId, ForeignKey, Fragmentation, Fragments, Index, OnReplicaDown, ReadBalance, RelationId,

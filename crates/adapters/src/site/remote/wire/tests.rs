@@ -1,4 +1,4 @@
-//! Whether nodes of two versions understand each other.
+//! Tests of protocol compatibility between versions.
 
 use super::*;
 use crate::site::remote::Runs;
@@ -22,7 +22,7 @@ fn at() -> At {
     At { site: SiteId(3), fragment: FragmentId(400), table: 5, definition: Definition::None }
 }
 
-/// One of each value.
+/// Returns one value of each kind.
 fn values() -> Row {
     vec![
         Value::Null,
@@ -43,7 +43,7 @@ fn values() -> Row {
     ]
 }
 
-/// One of each expression.
+/// Returns one expression of each kind.
 fn expressions() -> Vec<SiteExpr> {
     let column = || SiteExpr::Column { source: 0, position: 1, ty: SqlType::Int4 };
     let one = || Box::new(column());
@@ -99,7 +99,7 @@ fn query() -> SiteQuery<At> {
 
 fn requests() -> Vec<Request<'static>> {
     let (key, keys) = (|| Cow::Owned(vec![Value::Int4(1)]), || Cow::Owned(vec![vec![Value::Int4(1)]]));
-    let name = || PreparedName::new("atoll_1").expect("a name");
+    let name = || PreparedName::new("atoll_1").expect("the name is valid");
     let range = KeyRange { lower: Bound::Included(values()), upper: Bound::Excluded(vec![]) };
     let request = ScanRequest {
         columns: vec![0, 2],
@@ -167,7 +167,8 @@ fn answers() -> Result<Vec<Vec<u8>>> {
     ])
 }
 
-/// A sample of each message in the form that its version has given it. Lines are added here, never changed: nodes that are not upgraded yet read them.
+/// Compares a sample of each message with its recorded encoding. Add samples but never change them, because nodes that
+/// are not yet upgraded depend on these encodings.
 #[test]
 fn what_was_once_said_is_said_in_the_same_way() -> Result<()> {
     let options = BranchOptions { read_consistency: ReadConsistency::Site, ..BranchOptions::default() };
@@ -225,13 +226,13 @@ fn table() -> Table {
 #[test]
 fn definitions_are_understood_by_nodes_of_other_versions() -> Result<()> {
     let table = table();
-    // As an option is written, which it was.
+    // The encoding must match that of `Option<Table>`, which version 2 used.
     assert_eq!(written(&Definition::None)?, written(&None::<Table>)?);
     assert_eq!(written(&Definition::new(&table, 2))?, written(&Some(&table))?);
     let said = written(&Definition::new(&table, 3))?;
     let heard: Definition = read(&mut &said[..])?;
     assert_eq!(heard.table().as_deref(), Some(&table));
-    // What a later version adds to tables is passed over, and what an earlier one lacks has its default.
+    // A field from a later version is ignored, and a field that an earlier version lacks gets its default.
     let mut json = serde_json::to_value(&table).map_err(|e| damaged(&e))?;
     json["of_a_later_version"] = 1.into();
     let removed = json.as_object_mut().and_then(|fields| fields.remove("on_replica_down"));

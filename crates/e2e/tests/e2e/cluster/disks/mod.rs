@@ -32,7 +32,7 @@ fn insert(client: &mut Client, table: &str, from: u32, to: u32) {
     run(client, &format!("INSERT INTO {table} SELECT g, 1 FROM generate_series({from}, {to}) g"));
 }
 
-/// Three nodes with 600 rows in each table. One fragment of each table has been split.
+/// Starts three nodes with 600 rows in each table, and splits one fragment of each table.
 fn cluster_with_tables() -> Cluster {
     let cluster = Cluster::start(3);
     let mut client = connect(&cluster);
@@ -44,10 +44,10 @@ fn cluster_with_tables() -> Cluster {
     cluster
 }
 
-/// Waits until all replicas are rebuilt and agree.
+/// Waits until all replicas are rebuilt and consistent.
 fn wait_until_whole(cluster: &Cluster) -> TestResult {
-    cluster.eventually("all replicas serve", |client| Ok(client.query(NOT_SERVING)?.scalar() == Some("0")))?;
-    Ok(cluster.eventually("all replicas agree", |client| {
+    cluster.eventually("all replicas are serving", |client| Ok(client.query(NOT_SERVING)?.scalar() == Some("0")))?;
+    Ok(cluster.eventually("all replicas are consistent", |client| {
         Ok(client.query("VERIFY ALL")?.rows.iter().all(|row| row[3].as_deref() == Some("summary")))
     })?)
 }
@@ -83,7 +83,7 @@ fn rejects_clients(cluster: &Cluster, id: usize, words: &str) -> TestResult {
 #[test]
 fn replaced_disks_are_rebuilt_one_after_the_other() -> TestResult {
     let mut cluster = cluster_with_tables();
-    // Node 1 founded the cluster, and has no address to join. In the end no original replica is left.
+    // Node 1 founded the cluster and has no join address. After the loop, no original replica remains.
     for id in [3, 1, 2] {
         cluster.kill(id);
         cluster.replace_disk(id, None)?;
@@ -105,7 +105,8 @@ fn empty_nodes_rejoin_after_a_long_absence() -> TestResult {
     let mut client = connect(cluster.node(1));
     create(&mut client, "t", "replicas = 2, replication = 'all'");
     insert(&mut client, "t", 1, 100);
-    // Node 3 was started with --join and node 4 with --spare. The pause outlasts the last comparison of marks.
+    // Node 3 was started with `--join` and node 4 with `--spare`. The pause lasts until after the last comparison of
+    // high-water marks.
     for id in [3, 4] {
         cluster.kill(id);
         cluster.replace_disk(id, None)?;
@@ -154,7 +155,7 @@ fn a_copy_of_a_running_node_is_rejected() -> TestResult {
     other.replace_disk(3, Some(&copy))?;
     other.launch(3)?;
     assert!(!other.ended(3)?);
-    other.says(3, &["node 3 of this cluster is alive"])?;
+    other.says(3, &["node 3 of this cluster is already running"])?;
     expect_everywhere(&cluster, "600", "600")?;
     assert!(!cluster.logs().contains("has lost data"), "{}", cluster.logs());
     Ok(())
@@ -199,7 +200,7 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
     insert(&mut client, "single", 11, 20);
     insert(&mut client, "pair", 1, 30);
     run(&mut client, "UPDATE tied SET n = 2");
-    // The replica of `pair` on node 2 misses one row, so that on node 3 is its last good one.
+    // The replica of `pair` on node 2 misses one row, so node 3 has the only current replica.
     cluster.stop(2)?;
     cluster.eventually("a write without node 2", |c| c.query("INSERT INTO pair VALUES (31, 1)").map(|_| true))?;
     cluster.eventually("a write without node 2", |c| c.query("UPDATE tied SET n = 3").map(|_| true))?;
@@ -209,7 +210,7 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
     cluster.restart(3)?;
 
     for id in 1..=3 {
-        cluster.eventually("a node serves", |_| cluster.node(id).connect().map(|_| true))?;
+        cluster.eventually("the node accepts connections", |_| cluster.node(id).connect().map(|_| true))?;
         let mut client = connect(cluster.node(id));
         for sql in [
             "SELECT count(*) FROM single",
@@ -231,14 +232,18 @@ fn a_fragment_without_a_good_replica_fails_until_the_loss_is_accepted() -> TestR
     becomes(&mut client, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
     let mut coordinator = connect(cluster.node(cluster.coordinator()?));
     becomes(&mut coordinator, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
-    assert_eq!(refused(&mut client, "ACCEPT DATA LOSS FOR TABLE tied").0, "55000", "equally many, but other rows");
+    assert_eq!(
+        refused(&mut client, "ACCEPT DATA LOSS FOR TABLE tied").0,
+        "55000",
+        "replicas have the same row count but different rows"
+    );
     run(&mut client, "ACCEPT DATA LOSS FOR FRAGMENT tied USING node2");
     assert_eq!(rows(&mut client, "SELECT sum(n) FROM tied"), ["20"]);
     run(&mut client, "ACCEPT DATA LOSS ON SITE node3");
     let accepted = |name: &str| format!("{:?}", client.notices()).contains(name);
     assert!(accepted("single") && accepted("pair"), "{:?}", client.notices());
     assert_eq!(rows(&mut client, "SELECT count(*) FROM single"), ["10"], "the restored rows");
-    assert_eq!(rows(&mut client, "SELECT count(*) FROM pair"), ["30"], "the rows of the fullest replica");
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM pair"), ["30"], "the rows of the replica with the most rows");
     insert(&mut client, "single", 11, 20);
     wait_until_whole(&cluster)
 }
@@ -294,7 +299,7 @@ fn a_stale_majority_stops_when_a_node_that_knows_returns() -> TestResult {
     cluster.stop(1)?;
     cluster.replace_disk(3, Some(&copy))?;
 
-    // No running node can know that node 3 has gone back.
+    // No running node can detect that node 3 was restored to an older state.
     cluster.launch(2)?;
     cluster.restart(3)?;
     cluster.eventually("a write without node 1", |c| c.query("UPDATE t SET n = 3").map(|_| true))?;
@@ -326,7 +331,7 @@ fn a_founder_that_was_not_called_in_time_stops_serving() -> TestResult {
     cluster.launch(2)?;
     rejects_clients(&cluster, 1, "another cluster has a node 1")?;
     cluster.launch(3)?;
-    cluster.eventually("node 2 serves", |_| cluster.node(2).connect().map(|_| true))?;
+    cluster.eventually("node 2 accepts connections", |_| cluster.node(2).connect().map(|_| true))?;
     Ok(())
 }
 

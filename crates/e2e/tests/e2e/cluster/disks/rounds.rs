@@ -1,6 +1,6 @@
-//! Seeded rounds in which disks are lost or restored and fragments are split, while clients write and read.
+//! Randomized rounds in which disks are lost or restored and fragments are split, while clients write and read.
 //!
-//! `ATOLL_DISK_ROUNDS` sets the number of rounds, and `ATOLL_CLUSTER_SEED` repeats the choices.
+//! `ATOLL_DISK_ROUNDS` sets the number of rounds. `ATOLL_CLUSTER_SEED` reproduces the random choices.
 
 use super::{TABLES, TestResult, create, wait_until_whole};
 use atoll_e2e::asking::connect;
@@ -32,7 +32,7 @@ fn write_and_read(table: &str, nodes: &[SocketAddr], seed: u64, stop: &AtomicBoo
         if let Ok(missing) = missing(&mut client, table, &acknowledged)
             && !missing.is_empty()
         {
-            return Err(format!("{table} at {node} lacks {missing:?}"));
+            return Err(format!("{table} at {node} is missing rows {missing:?}"));
         }
     }
     Ok(acknowledged)
@@ -83,7 +83,7 @@ fn no_acknowledged_row_is_lost_or_missed() -> TestResult {
         let clients = TABLES.map(|(table, _)| scope.spawn(move || write_and_read(table, nodes, seed, stop)));
         let played = play(&mut cluster, &mut Rng::new(seed));
         stop.store(true, Ordering::Relaxed);
-        (played, clients.map(|client| client.join().expect("a client does not panic")))
+        (played, clients.map(|client| client.join().expect("client thread should not panic")))
     });
     played?;
     for ((table, _), acknowledged) in TABLES.iter().zip(written) {

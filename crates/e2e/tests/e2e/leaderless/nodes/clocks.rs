@@ -1,10 +1,10 @@
-//! The nodes' clocks are wrong: that of node 2 by an hour, that of node 3 by a year and then by an hour.
+//! Tests with skewed clocks. Node 2 is an hour behind. Node 3 is first a year ahead and later an hour ahead.
 
 use super::{Bed, NODES};
 use crate::leaderless::{NOTHING, THREE, tombstones};
 use atoll_e2e::cluster::{Cluster, clock};
 
-/// Two nodes insert a row without knowing of each other, in this order. The one whose row stays.
+/// Inserts the same key concurrently on two nodes, in the given order. Returns the ID of the node whose row wins.
 fn race(bed: &Bed, key: usize, [first, second]: [usize; 2]) -> Vec<String> {
     let insert = |id: usize| format!("INSERT INTO t VALUES ({key}, {id})");
     bed.race([(first, &insert(first)), (second, &insert(second))]);
@@ -27,14 +27,14 @@ fn time_decides_only_between_strangers() -> std::io::Result<()> {
     for sql in ["INSERT INTO t VALUES (1, 3)", "UPDATE t SET writer = 3", "DELETE FROM t"] {
         assert_eq!(bed.refused(3, sql), "55000", "{sql}");
     }
-    // Nor in the first moment after its start.
+    // Writes are also rejected immediately after a restart.
     set_clock(clocks[2].clone());
     assert_eq!(bed.refused(3, "DELETE FROM t"), "55000");
     bed.run(3, "INSERT INTO only_at_3 VALUES (1); DELETE FROM only_at_3");
     bed.run(2, "UPDATE t SET writer = 2");
     bed.shows(&NODES, "SELECT * FROM t", &["0,2"]);
 
-    // Nothing of that year stays with it.
+    // Once the clock is corrected, the earlier skew has no lasting effect.
     set_clock(vec![]);
     bed.await_all();
     assert_eq!(race(&bed, 1, [3, 1]), ["1"]);
@@ -47,7 +47,8 @@ fn time_decides_only_between_strangers() -> std::io::Result<()> {
         bed.run(id, &format!("UPDATE t SET writer = {id}"));
         bed.ends_with("t", "SELECT DISTINCT writer FROM t", &[id.to_string()]);
     }
-    // The slow one inserts what the fast one has deleted: while the tombstone is there, and when it is forgotten.
+    // The node with the slow clock reinserts a row that the node with the fast clock deleted, both before and after the
+    // tombstone is purged.
     for is_forgotten in [false, true] {
         bed.run(3, "DELETE FROM t");
         bed.shows(&[2], "SELECT * FROM t", &NOTHING);

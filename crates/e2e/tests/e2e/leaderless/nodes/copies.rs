@@ -1,4 +1,4 @@
-//! Copies that are new, and a copy that has forgotten what it wrote.
+//! Tests for newly created replicas, and for a replica that has lost its own writes.
 
 use super::workers::Adder;
 use super::{Bed, NODES, is_between_terms};
@@ -23,11 +23,11 @@ fn a_copy_moves_while_it_is_written() {
     let mut adders = NODES.map(Adder::new);
     let workers = adders.iter_mut().map(|adder| adder as &mut dyn Worker).collect();
     let mut wrong = Load::during(workers, &|at| bed.connect(NODES[at]), |load| {
-        // In the end a site has a copy again that has had one before, and shares in its counters.
+        // The second move returns a replica to a site that had one before and has already contributed to the counters.
         for (from, to) in [("node2", "node3"), ("main", "node2")] {
             let sql = format!("MOVE FRAGMENT sums FROM {from} TO {to}");
-            // The old copy has to be removed first.
-            bed.attempt(1, &sql, |error| error.sqlstate() == Some("55000")).1.expect("it moves");
+            // Retry until the old replica has been removed.
+            bed.attempt(1, &sql, |error| error.sqlstate() == Some("55000")).1.expect("MOVE FRAGMENT should succeed");
             load.goes_on();
         }
     });
@@ -39,7 +39,7 @@ fn a_copy_moves_while_it_is_written() {
     bed.ends_with("sums", "SELECT count(*) FROM sums", &["2000"]);
     bed.ends_with("sums", "SELECT id, n FROM sums WHERE note = 'note 1000'", &["1000,1"]);
     assert_eq!(bed.refused(3, once), "23505");
-    // Nobody waits for the copies that are gone.
+    // Purging tombstones does not wait for removed replicas.
     bed.run(3, "DELETE FROM sums WHERE id >= 1000");
     bed.settle("sums");
     bed.shows(&[1], &tombstones("sums"), &NOTHING);
@@ -68,7 +68,7 @@ fn fragments_are_split_and_merged_while_they_are_written() {
     wrong.extend(Adder::audit(&bed, &adders));
     assert_eq!(wrong, NOTHING);
     bed.shows(&[1], "SELECT count(*) FROM atoll.fragments WHERE table_name = 'sums'", &["3"]);
-    // What was counted before goes on counting, and is taken away by a deletion.
+    // Earlier increments still count after repartitioning, and a delete resets them.
     bed.run(1, "UPDATE sums SET n = n + 1 WHERE id = 1000; DELETE FROM sums WHERE id = 1001; INSERT INTO sums VALUES (1001, 1)");
     bed.ends_with("sums", "SELECT count(*), sum(n) FROM sums WHERE id >= 1000", &["500,2497"]);
     bed.ends_with("sums", "SELECT id, n FROM sums WHERE note = 'note 1000'", &["1000,6"]);
@@ -76,7 +76,7 @@ fn fragments_are_split_and_merged_while_they_are_written() {
 
 #[test]
 fn a_node_is_lost_for_good() {
-    // Without tables that only one node has, which would keep it from being removed.
+    // Skip the single-node tables, which would prevent the node's removal.
     let bed = Bed(Cluster::start(NODES.len()).into());
     let options = "sites = 'node2, node3', replication = 'leaderless', conflict = 'crdt'";
     bed.run(1, &format!("CREATE TABLE t (id int PRIMARY KEY, n counter) WITH ({options})"));
@@ -100,7 +100,7 @@ fn removing_a_node_that_has_just_died_does_not_hang() {
     bed.run(3, "INSERT INTO t SELECT g FROM generate_series(1, 10) g");
     bed.settle("t");
     bed.kill(3);
-    // The statement succeeds only if the node is already known to be down.
+    // The statement succeeds only if the node has already been detected as down.
     if let Err(error) = bed.attempt(1, "REMOVE NODE 3", is_between_terms).1 {
         assert_eq!(error.sqlstate(), Some("55000"), "{error}");
         bed.shows(&[1], "SELECT node FROM atoll.nodes WHERE state = 'down'", &["3"]);
@@ -126,16 +126,18 @@ fn a_node_comes_back_from_an_old_backup() -> io::Result<()> {
     bed.run(3, "UPDATE t SET n = n + 10 WHERE id = 1; DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (4, 10)");
     bed.run(1, "DELETE FROM t WHERE id = 3");
     bed.ends_with("t", ALL, &["1,11", "4,10"]);
-    // No tombstone is left to tell the backup that its rows are dead.
+    // No tombstone remains to show the restored replica that its rows were deleted.
     bed.shows(&[1], &tombstones("t"), &NOTHING);
     bed.kill(3);
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(&backup, &data)?;
     bed.restart(3);
 
-    // As early as it can: its share of the counter is an old one, and one write puts its position ahead of those that it has forgotten.
+    // Write as early as possible. The node's counter contribution is stale, and one write advances its position past
+    // the writes that it has lost.
     bed.run(3, "UPDATE t SET n = n + 100 WHERE id = 1; INSERT INTO t VALUES (5, 100)");
-    // If it took the write before it has noticed, that is given up, and listed.
+    // If the node accepted the write before it detected the restore, the write is discarded and listed in
+    // `atoll.lost_updates`.
     bed.shows(&NODES, "SELECT id FROM t WHERE id < 5 ORDER BY id", &["1", "4"]);
     bed.settle("t");
     let lost = bed.run(1, "SELECT key ->> 'id', site FROM atoll.lost_updates ORDER BY 1");

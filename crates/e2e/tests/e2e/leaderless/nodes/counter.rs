@@ -1,7 +1,7 @@
-//! A counter is exact although answers are lost and nodes are cut off: a client that has no answer tries again at the next node, under the same
-//! request id.
+//! Tests that a counter stays exact despite lost responses and network partitions. A client that gets no response
+//! retries on the next node with the same request ID.
 //!
-//! `ATOLL_LEADERLESS_INCREMENTS` says how many there are.
+//! `ATOLL_LEADERLESS_INCREMENTS` sets the number of increments.
 
 use super::{Bed, NODES, variable};
 use crate::leaderless::THREE;
@@ -16,19 +16,19 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 const CLIENTS: usize = 6;
-/// Of a hundred answers, so many are lost.
+/// The percentage of responses that are dropped.
 const SWALLOWED: usize = 5;
 
-/// What the clients share.
+/// State shared by the clients.
 struct Shop<'a> {
     bed: &'a Bed,
-    /// The way to each node.
+    /// A forwarder in front of each node.
     ways: [Forwarder; NODES.len()],
-    /// So many increments may be begun by now, so that some are left for each fault.
+    /// The number of increments that may have started so far. The limit reserves some increments for each fault.
     allowed: AtomicUsize,
     begun: AtomicUsize,
     done: AtomicUsize,
-    /// Attempts that were told that an earlier one has counted.
+    /// The number of attempts rejected as duplicates of an earlier, successful attempt.
     recognized: AtomicUsize,
     is_closed: AtomicBool,
 }
@@ -37,7 +37,7 @@ impl Shop<'_> {
     fn connect(&self, at: usize) -> Result<Client, Error> {
         let connect = || Client::connect(self.ways[at].address(), "atoll", "atoll");
         let client = self.bed.cluster().node(NODES[at]).within(connect)??;
-        // An attempt that is given up may still count, later.
+        // An attempt that times out may still take effect later.
         client.set_timeout(Duration::from_secs(2))?;
         Ok(client)
     }
@@ -53,7 +53,7 @@ impl Shop<'_> {
         }
     }
 
-    /// One client, which goes from node to node.
+    /// Runs one client, which rotates through the nodes.
     fn work(&self, first: usize) {
         let (mut sessions, mut request) = (NODES.map(|_| None), None);
         let may_begin = |begun| (begun < self.allowed.load(SeqCst)).then_some(begun + 1);
@@ -74,7 +74,7 @@ impl Shop<'_> {
         }
     }
 
-    /// Lets the clients do so many more, and has something happen when half of them are done.
+    /// Allows `more` additional increments, injects a fault when half of them have completed, and waits for the rest.
     fn during(&self, more: usize, happens: impl FnOnce()) {
         let before = self.allowed.fetch_add(more, SeqCst);
         self.await_done(before + more / 2);
@@ -89,13 +89,13 @@ impl Shop<'_> {
             if done > last {
                 (last, since) = (done, Instant::now());
             }
-            assert!(since.elapsed() < PATIENCE, "nothing is done after {done} increments");
+            assert!(since.elapsed() < PATIENCE, "no progress after {done} increments");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 }
 
-/// Also a panic stops the clients: they would be waited for.
+/// Drop guard that stops the clients even after a panic. Otherwise the thread scope would wait for them forever.
 struct Closing<'a>(&'a AtomicBool);
 
 impl Drop for Closing<'_> {
@@ -114,7 +114,7 @@ fn is_exact() {
     let ways = NODES.map(|id| {
         let cluster = bed.cluster();
         let node = cluster.node(id);
-        let way = node.within(|| Forwarder::to(node.address())).flatten().expect("a free port");
+        let way = node.within(|| Forwarder::to(node.address())).flatten().expect("forwarder should bind a port");
         way.swallow("UPDATE 1", SWALLOWED, Rng::new(id as u64));
         way
     });
@@ -129,7 +129,7 @@ fn is_exact() {
         }
         let part = total / 5;
         for is_coordinator in [false, true] {
-            let coordinator = bed.cluster().coordinator().expect("somebody coordinates");
+            let coordinator = bed.cluster().coordinator().expect("cluster should have a coordinator");
             let id = if is_coordinator { coordinator } else { coordinator % NODES.len() + 1 };
             shop.during(part, || bed.cut_off(id));
             bed.await_island(id);
@@ -142,11 +142,11 @@ fn is_exact() {
     let (swallowed, recognized) =
         (shop.ways.iter().map(Forwarder::swallowed).sum::<usize>(), shop.recognized.load(SeqCst));
     println!(
-        "{total} increments in {:.1?}: {swallowed} answers lost, {recognized} retries recognized",
+        "{total} increments in {:.1?}: {swallowed} responses dropped, {recognized} duplicates detected",
         began.elapsed()
     );
-    assert!(swallowed * 100 > total * SWALLOWED / 2, "hardly any answer was lost");
-    assert!(recognized > 0, "no copy has recognized a retry");
+    assert!(swallowed * 100 > total * SWALLOWED / 2, "too few responses were dropped");
+    assert!(recognized > 0, "no replica detected a duplicate request");
     bed.shows(&NODES, "SELECT n FROM hits", &[total.to_string()]);
     bed.ends_with("hits", "SELECT n FROM hits", &[total.to_string()]);
 }

@@ -1,4 +1,4 @@
-//! Leaderless tables at three nodes, each with its site. A client sees the copy at its node.
+//! Tests for leaderless tables on three nodes with one site each. A client reads the replica on its own node.
 
 mod absence;
 mod clocks;
@@ -24,10 +24,10 @@ use std::time::{Duration, Instant};
 
 const NODES: [usize; 3] = [1, 2, 3];
 
-/// One of these is in the reason that an island gives for what it does not serve.
+/// A node in minority mode includes one of these phrases in the DETAIL or HINT when it rejects a statement.
 const ISLAND: [&str; 2] = ["no majority", "in doubt"];
 
-/// The site of a node.
+/// Returns the name of a node's site.
 fn site(id: usize) -> &'static str {
     ["main", "node2", "node3"][id - 1]
 }
@@ -36,19 +36,19 @@ fn variable<T: std::str::FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Values separated by commas, NULL as `-`.
+/// Formats each row as comma-separated values, with `-` for NULL.
 fn lines(reply: &Reply) -> Vec<String> {
     let line =
         |row: &Vec<Option<String>>| row.iter().map(|v| v.as_deref().unwrap_or("-")).collect::<Vec<_>>().join(",");
     reply.rows.iter().map(line).collect()
 }
 
-/// Whether nothing was done only because the nodes were finding out who is there.
+/// Returns true if the statement had no effect and failed only because the cluster was between terms.
 fn is_between_terms(error: &Error) -> bool {
     matches!(error.sqlstate(), Some("57P03" | "57R01" | "40001"))
 }
 
-/// The cluster, for several threads.
+/// A test cluster that can be shared between threads.
 struct Bed(RwLock<Cluster>);
 
 impl Bed {
@@ -60,15 +60,16 @@ impl Bed {
         bed
     }
 
-    /// One whose ways can be cut, where this user may make such.
+    /// Starts a cluster whose network links can be cut. Returns `None` if the current user cannot create network
+    /// namespaces.
     fn apart() -> Option<Self> {
         match Network::new() {
             Ok(network) => Some(Bed::of(Cluster::start_apart(NODES.len(), network))),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                println!("SKIPPED: this user may make no network namespaces ({error}); root may");
+                println!("SKIPPED: permission denied to create network namespaces ({error}); run as root");
                 None
             }
-            Err(error) => panic!("a network: {error}"),
+            Err(error) => panic!("could not create the test network: {error}"),
         }
     }
 
@@ -84,15 +85,15 @@ impl Bed {
         self.cluster().node(id).connect()
     }
 
-    /// A new session, as soon as the node takes one.
+    /// Opens a new session, retrying until the node accepts it.
     #[track_caller]
     fn session(&self, id: usize) -> Client {
         let mut client = None;
         until("connecting", None, || self.connect(id).map(|made| client = Some(made)).err().map(|e| e.to_string()));
-        client.expect("it was waited for")
+        client.expect("polling should have produced a connection")
     }
 
-    /// The rows of an answer in a new session, or why there is none.
+    /// Runs `sql` in a new session and returns its rows, or the error message as the only row.
     fn ask(&self, id: usize, sql: &str) -> Vec<String> {
         match self.connect(id).and_then(|mut client| client.query(sql)) {
             Ok(reply) => lines(&reply),
@@ -100,26 +101,30 @@ impl Bed {
         }
     }
 
-    /// Runs a statement in a new session, and again while it is refused with what passes. The session, and what came of it.
+    /// Runs a statement in a new session, retrying while it fails with a retryable error. Returns the last session and
+    /// its result.
     #[track_caller]
     fn attempt(&self, id: usize, sql: &str, passes: fn(&Error) -> bool) -> (Client, Result<Reply, Error>) {
         let began = Instant::now();
         loop {
             let mut client = self.session(id);
             match client.query(sql) {
-                Err(error) if passes(&error) && began.elapsed() < PATIENCE => println!("again at {id}, {sql}: {error}"),
+                Err(error) if passes(&error) && began.elapsed() < PATIENCE => {
+                    println!("retrying on node {id}, {sql}: {error}")
+                }
                 outcome => return (client, outcome),
             }
             std::thread::sleep(Duration::from_millis(100));
         }
     }
 
-    /// Has a statement done exactly once. The session that did it, and its rows.
+    /// Runs a statement exactly once, retrying only after errors that leave no effect. Returns the session and the
+    /// rows.
     #[track_caller]
     fn done(&self, id: usize, sql: &str) -> (Client, Vec<String>) {
         match self.attempt(id, sql, |error| is_between_terms(error) || error.sqlstate() == Some("08006")) {
             (client, Ok(reply)) => (client, lines(&reply)),
-            (client, Err(error)) => panic!("at node {id}, {sql}: {error} {}", client.advice()),
+            (client, Err(error)) => panic!("on node {id}, {sql}: {error} {}", client.advice()),
         }
     }
 
@@ -128,16 +133,16 @@ impl Bed {
         self.done(id, sql).1
     }
 
-    /// The SQLSTATE with which a statement is refused.
+    /// Runs a statement that must fail and returns its SQLSTATE.
     #[track_caller]
     fn refused(&self, id: usize, sql: &str) -> String {
         match self.attempt(id, sql, is_between_terms).1 {
             Err(Error::Sql { sqlstate, .. }) => sqlstate,
-            other => panic!("at node {id}, {sql}: {other:?}"),
+            other => panic!("on node {id}, {sql}: {other:?}"),
         }
     }
 
-    /// Has each of these nodes write, in this order, before any commits: so none knows of another.
+    /// Runs the writes on their nodes in order, and commits them only afterwards, so that they are concurrent.
     #[track_caller]
     fn race(&self, writes: [(usize, &str); 2]) {
         for mut client in writes.map(|(id, sql)| self.done(id, &format!("BEGIN; {sql}")).0) {
@@ -145,25 +150,26 @@ impl Bed {
         }
     }
 
-    /// Waits until a query gives this at each of these nodes.
+    /// Waits until a query returns `expected` on each of `nodes`.
     #[track_caller]
     fn shows<E: Debug>(&self, nodes: &[usize], sql: &str, expected: &[E])
     where
         String: PartialEq<E>,
     {
         for id in nodes {
-            until(&format!("at node {id}, {sql}"), expected, || self.ask(*id, sql));
+            until(&format!("on node {id}, {sql}"), expected, || self.ask(*id, sql));
         }
     }
 
-    /// Waits until all copies of a table have caught up; then they have to be alike.
+    /// Waits until all replicas of `table` have caught up, then verifies that they are identical.
     #[track_caller]
     fn settle(&self, table: &str) {
         self.shows(&[1], &behind(table), &NOTHING);
         assert_eq!(findings(self.run(1, &format!("VERIFY TABLE {table}"))), NOTHING);
     }
 
-    /// The same, after which a query has to give this at every node: what is right for a moment does not count.
+    /// Waits for `table` to converge, then asserts that a query returns `expected` on every node. A result that is only
+    /// temporarily correct fails.
     #[track_caller]
     fn ends_with<E: Debug>(&self, table: &str, sql: &str, expected: &[E])
     where
@@ -171,28 +177,29 @@ impl Bed {
     {
         self.settle(table);
         for id in NODES {
-            assert_eq!(self.run(id, sql), expected, "at node {id}, {sql}");
+            assert_eq!(self.run(id, sql), expected, "on node {id}, {sql}");
         }
     }
 
-    /// Does something to each way to and from a node.
+    /// Applies an action to every link to and from a node.
     fn ways(&self, id: usize, does: fn(&Network, usize, usize) -> io::Result<()>) {
         for (from, to) in NODES.into_iter().filter(|other| *other != id).flat_map(|other| [(id, other), (other, id)]) {
-            does(self.cluster().network(), from, to).expect("the network obeys");
+            does(self.cluster().network(), from, to).expect("should reconfigure the link");
         }
     }
 
     fn cut_off(&self, id: usize) {
-        // A node goes on alone only with its share in the catalog, which it takes back a moment after each change. No view tells when.
+        // A node can enter minority mode only while it holds its shared lock on the catalog, which it reacquires
+        // shortly after each change. No view shows when that has happened.
         std::thread::sleep(Duration::from_secs(1));
         self.ways(id, Network::cut);
     }
 
-    /// Waits until a node that is cut off goes on by itself, and the others without it.
+    /// Waits until a partitioned node has entered minority mode and the other nodes continue without it.
     #[track_caller]
     fn await_island(&self, id: usize) {
         let other = id % NODES.len() + 1;
-        until("what a node says instead of being an island", None, || {
+        until("waiting for minority mode", None, || {
             let said = self.connect(id).and_then(|mut client| {
                 let outcome = client.query(&format!("SELECT * FROM only_at_{other}"));
                 if outcome.is_err() && ISLAND.iter().any(|words| client.advice().contains(words)) {
@@ -206,7 +213,7 @@ impl Bed {
         self.await_absence(id);
     }
 
-    /// Waits until the others go on without a node.
+    /// Waits until the other nodes continue without node `id`.
     #[track_caller]
     fn await_absence(&self, id: usize) {
         for other in NODES.into_iter().filter(|other| *other != id) {
@@ -215,7 +222,7 @@ impl Bed {
         }
     }
 
-    /// Waits until every node reaches every other.
+    /// Waits until every node can reach every other node.
     #[track_caller]
     fn await_all(&self) {
         for id in NODES {
@@ -228,10 +235,10 @@ impl Bed {
     }
 
     fn restart(&self, id: usize) {
-        self.cluster_mut().restart(id).unwrap_or_else(|e| panic!("starting node {id}: {e}"));
+        self.cluster_mut().restart(id).unwrap_or_else(|e| panic!("could not start node {id}: {e}"));
     }
 
     fn signal(&self, id: usize, signal: &str) {
-        self.cluster().signal(id, signal).expect("it runs");
+        self.cluster().signal(id, signal).expect("node should be running");
     }
 }

@@ -1,4 +1,5 @@
-//! All nodes are there, and what is done at one meets changes that are on their way from another.
+//! Tests in which all nodes are up and a statement on one node races with changes that are being replicated from
+//! another.
 
 use super::stories::{Cue, Story, tell};
 use super::{Bed, NODES};
@@ -10,7 +11,7 @@ const STORIES: &[Story] = &[
     ("locks", locks),
     ("three writers", three_writers),
     ("long keys", long_keys),
-    ("a session that wanders", wandering),
+    ("a session that moves between nodes", wandering),
     ("definitions", definitions),
     ("privileges", privileges),
 ];
@@ -27,7 +28,7 @@ fn locks(bed: &Bed, _: &Cue) {
     bed.settle("seats");
     let (mut holder, _) = bed.done(1, &format!("BEGIN; {ADD}"));
     assert_eq!(bed.refused(1, &format!("SET lock_timeout = '50ms'; {ADD}")), "55P03");
-    // The lock is that of one copy, and what arrives there meanwhile is not overwritten.
+    // The lock applies to one replica only. A change that is replicated there in the meantime is not overwritten.
     bed.run(2, ADD);
     bed.shows(&[3], "SELECT n FROM seats", &["1"]);
     run(&mut holder, &format!("{ADD}; COMMIT"));
@@ -43,7 +44,7 @@ fn three_writers(bed: &Bed, _: &Cue) {
     run(&mut last, "UPDATE pairs SET b = 3");
     bed.run(2, "UPDATE pairs SET a = 2");
     run(&mut first, "COMMIT");
-    // The first write loses one value now, and the other one later.
+    // The first write loses one column's value now and the other later.
     bed.shows(&[1, 2], "SELECT a, b FROM pairs", &["2,1"]);
     run(&mut last, "COMMIT");
     bed.ends_with("pairs", "SELECT a, b FROM pairs", &["2,3"]);
@@ -51,13 +52,13 @@ fn three_writers(bed: &Bed, _: &Cue) {
     bed.ends_with("pairs", lost, &["main,1,1"]);
 }
 
-/// What a copy has taken, the others have to take: a merge that failed would fail for ever.
+/// Every replica must accept whatever one replica accepted, because a failed merge would fail forever.
 fn long_keys(bed: &Bed, _: &Cue) {
     bed.run(1, &format!("CREATE TABLE long (id text PRIMARY KEY, a text, b text) WITH ({THREE})"));
     bed.run(1, "CREATE INDEX ON long (a, b)");
     bed.run(1, "INSERT INTO long VALUES ('', '', '')");
     bed.settle("long");
-    // Of a statement, the longest that is taken.
+    // Finds the longest form of a statement that is accepted.
     let longest = |sql: &dyn Fn(usize) -> String| {
         let mut client = bed.session(1);
         let is_taken = |length: &usize| {
@@ -92,7 +93,7 @@ fn wandering(bed: &Bed, _: &Cue) {
 }
 
 fn definitions(bed: &Bed, _: &Cue) {
-    // So many rows that they are still on their way when the next statement begins.
+    // Insert enough rows that they are still being replicated when the next statement starts.
     let load =
         |value: &str| bed.run(3, &format!("INSERT INTO forms SELECT g, {value} FROM generate_series(1, 3000) g"));
     bed.run(1, &format!("CREATE TABLE forms (id int PRIMARY KEY, a int) WITH ({THREE}, topology = 'ring')"));
@@ -113,7 +114,7 @@ fn definitions(bed: &Bed, _: &Cue) {
     bed.ends_with("forms", "SELECT * FROM forms WHERE a IN (3000, -3000)", &["3000,-3000,7"]);
 }
 
-/// What was lost are values of a table, and no more public than that.
+/// Lost updates contain table data, so they require the same privileges as the table.
 fn privileges(bed: &Bed, _: &Cue) {
     const LOST: &str = "SELECT lost ->> 'word' FROM atoll.lost_updates WHERE table_name = 'secrets'";
     bed.run(1, &format!("CREATE TABLE secrets (id int PRIMARY KEY, word text) WITH ({THREE}); CREATE ROLE guest"));

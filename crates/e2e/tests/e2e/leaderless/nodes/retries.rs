@@ -1,5 +1,5 @@
-//! A request counts once although its fragment is split, moved or merged before the retry, and undoing a duplicate
-//! leaves a deleted row deleted.
+//! Tests that a request takes effect once even if its fragment is split, moved or merged before the retry, and that
+//! undoing a duplicate does not resurrect a deleted row.
 
 use super::{Bed, NODES};
 use crate::leaderless::THREE;
@@ -18,7 +18,7 @@ fn request_ids_follow_their_rows() {
     let options = "fragments = 2, replicas = 1, sites = 'main, node2', replication = 'leaderless', conflict = 'crdt'";
     bed.run(1, &format!("CREATE TABLE sums (id int PRIMARY KEY, n counter) PARTITION BY HASH (id) WITH ({options})"));
     bed.run(1, &format!("INSERT INTO sums SELECT g, 0 FROM generate_series(1, {COUNTERS}) g"));
-    // Each change takes rows to a site that has not executed their requests.
+    // Each change moves rows to a site that did not execute their requests.
     let changes = ["SPLIT FRAGMENT sums_0", "MOVE FRAGMENT sums_2 TO node3", "MERGE FRAGMENTS sums_0, sums_2"];
     for (round, change) in changes.into_iter().enumerate() {
         for id in 1..=COUNTERS {
@@ -40,7 +40,7 @@ fn undoing_a_duplicate_brings_no_deleted_row_back() {
     bed.run(1, &format!("CREATE TABLE hits (id int PRIMARY KEY, n counter) WITH ({THREE}, conflict = 'crdt')"));
     bed.run(1, "INSERT INTO hits VALUES (1, 5), (2, 5)");
     bed.settle("hits");
-    // Neither node commits before both have written, so neither knows that the other executes the request.
+    // Both nodes write before either commits, so neither can detect the duplicate request.
     let [mut original, mut duplicate] = [1, 2].map(|id| bed.done(id, "SET atoll.request_id = 'once'").0);
     run(&mut original, "BEGIN; UPDATE hits SET n = n + 1; DELETE FROM hits WHERE id = 1");
     run(&mut duplicate, "BEGIN; UPDATE hits SET n = n + 1");

@@ -1,7 +1,8 @@
-//! Nodes are cut off, killed and stopped while clients work at all of them, round after round. In the end the copies are alike, and what the
-//! [clients](super::workers) were told holds.
+//! Randomized rounds in which nodes are partitioned, killed and paused while clients work on all of them. Afterwards
+//! the replicas must be identical and consistent with the outcomes that the [clients](super::workers) recorded.
 //!
-//! `ATOLL_LEADERLESS_ROUNDS` says how many rounds, by default each fault once; `ATOLL_LEADERLESS_SEED` repeats the choices (not the moments).
+//! `ATOLL_LEADERLESS_ROUNDS` sets the number of rounds. By default each fault occurs once. `ATOLL_LEADERLESS_SEED`
+//! reproduces the random choices, but not the timing.
 
 use super::workers::{Adder, Drafter, HOT, Marker, Overwriter, Post, Postman};
 use super::{Bed, NODES, variable};
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Cut,
-    /// Each node is cut off from both others.
+    /// Every node is partitioned from both other nodes.
     Shatter,
     Kill,
     Stop,
@@ -45,11 +46,12 @@ fn set_up(bed: &Bed, rng: &mut Rng) {
     }
 }
 
-/// `is_brief`: it ends in the middle of what it has set off.
+/// Injects one fault and then repairs it. If `is_brief` is true, the fault ends while the cluster is still reacting to
+/// it.
 fn round(bed: &Bed, fault: Fault, is_brief: bool, rng: &mut Rng) {
     let id = *rng.pick(&NODES);
     let others = NODES.into_iter().filter(|other| *other != id).collect::<Vec<_>>();
-    // Long enough for a node to go on as an island, or for the others to go on without it.
+    // Long enough for a node to enter minority mode, or for the others to continue without it.
     let enough = if matches!(fault, Fault::Cut | Fault::Shatter) { 5000 } else { 2000 };
     let lasts = Duration::from_millis(if is_brief { rng.bits() % enough } else { enough + rng.bits() % 1000 });
     println!("{fault:?} of node {id} for {lasts:?}");
@@ -57,7 +59,7 @@ fn round(bed: &Bed, fault: Fault, is_brief: bool, rng: &mut Rng) {
         bed.ways(id, does);
         if matches!(fault, Fault::Shatter) {
             for (from, to) in [(others[0], others[1]), (others[1], others[0])] {
-                does(bed.cluster().network(), from, to).expect("the network obeys");
+                does(bed.cluster().network(), from, to).expect("should reconfigure the link");
             }
         }
     };
@@ -69,7 +71,7 @@ fn round(bed: &Bed, fault: Fault, is_brief: bool, rng: &mut Rng) {
     std::thread::sleep(lasts);
     match fault {
         Fault::Cut | Fault::Shatter => ways(Network::heal),
-        Fault::Kill => bed.cluster_mut().launch(id).expect("it starts"),
+        Fault::Kill => bed.cluster_mut().launch(id).expect("node should start"),
         Fault::Stop => bed.signal(id, "-CONT"),
     }
 }
@@ -105,7 +107,7 @@ fn nothing_is_lost_in_silence() {
             round(&bed, fault, n >= FAULTS.len() && rng.chance(40), &mut rng);
             let healed = Instant::now();
             load.goes_on();
-            println!("  all clients go on after {:.1?}", healed.elapsed());
+            println!("  all clients resumed after {:.1?}", healed.elapsed());
         }
     });
 
@@ -122,12 +124,12 @@ fn nothing_is_lost_in_silence() {
         let [indexed, scanned] =
             ["kind", "kind + 0"].map(|of| format!("SELECT count(*) FROM letters WHERE {of} = {kind}"));
         let differs = format!("SELECT 1 WHERE ({indexed}) <> ({scanned})");
-        assert_eq!(bed.run(NODES[kind % NODES.len()], &differs), NOTHING, "the index, of {kind}");
+        assert_eq!(bed.run(NODES[kind % NODES.len()], &differs), NOTHING, "index and scan differ for kind {kind}");
     }
     wrong.extend(Adder::audit(&bed, &adders));
     wrong.extend(Overwriter::audit(&bed, &overwriters));
     wrong.extend(Drafter::audit(&drafters));
     wrong.extend(markers.into_iter().flat_map(|marker| marker.stale));
-    wrong.extend(post.into_inner().expect("nobody panics with it").audit(&bed));
-    assert!(wrong.is_empty(), "{} findings:\n{}", wrong.len(), wrong[..wrong.len().min(30)].join("\n"));
+    wrong.extend(post.into_inner().expect("mutex should not be poisoned").audit(&bed));
+    assert!(wrong.is_empty(), "{} violations:\n{}", wrong.len(), wrong[..wrong.len().min(30)].join("\n"));
 }

@@ -1,5 +1,7 @@
-//! Clients that stay at their nodes whatever happens, and note what they were told. Each kind has its table, and an audit for when all copies have
-//! caught up: what is wrong, one line each.
+//! Workload clients that stay on their nodes during faults and record their outcomes.
+//!
+//! Each kind of client has its own table. Its audit runs after all replicas have caught up and returns one line per
+//! violation.
 
 use super::{Bed, NODES, lines};
 use atoll_e2e::rng::Rng;
@@ -9,20 +11,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-/// How many rows clients compete for.
+/// The number of rows on which clients contend.
 pub const HOT: usize = 3;
 
 fn numbers(bed: &Bed, sql: &str) -> Vec<u64> {
     bed.run(1, sql).iter().map(|text| text.parse().unwrap_or_else(|e| panic!("{sql}: {text}: {e}"))).collect()
 }
 
-/// A number that no other call gives.
+/// Returns a number that is unique within this process.
 fn unique() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Counts up the first rows of `sums (id, n counter)`. A counter is what was acknowledged, and at most what is unknown besides.
+/// Increments the first rows of `sums (id, n counter)`. Each counter must include all acknowledged increments, and may
+/// also include those with an unknown outcome.
 #[derive(Default)]
 pub struct Adder {
     turn: usize,
@@ -41,7 +44,7 @@ impl Adder {
         let judge = |(id, sum): (usize, u64)| {
             let least: u64 = all.iter().map(|adder| adder.acknowledged[id]).sum();
             let most = least + all.iter().map(|adder| adder.unknown[id]).sum::<u64>();
-            (!(least..=most).contains(&sum)).then(|| format!("counter {id} is {sum}, not {least} to {most}"))
+            (!(least..=most).contains(&sum)).then(|| format!("counter {id} is {sum}, expected {least} to {most}"))
         };
         sums.into_iter().enumerate().filter_map(judge).collect()
     }
@@ -60,12 +63,12 @@ impl Worker for Adder {
     }
 }
 
-/// Overwrites `registers (id, value, previous)`, by `lww`. Each acknowledged value is shown, or overwritten by a write that saw it, or listed as
-/// lost, once.
+/// Overwrites rows of `registers (id, value, previous)` under `lww`. Each acknowledged value must be visible,
+/// overwritten by a write that observed it, or listed exactly once as lost.
 pub struct Overwriter {
     rng: Rng,
     acknowledged: Vec<u64>,
-    /// The values whose commit was sent and not refused, each with the one that it has replaced.
+    /// Maps each value that may have committed to the value that it replaced.
     replaced: BTreeMap<u64, u64>,
 }
 
@@ -82,19 +85,18 @@ impl Overwriter {
         let (mut wrong, mut known) = (vec![], BTreeSet::new());
         for value in shown.iter().chain(&lost) {
             if !replaced.contains_key(value) {
-                wrong.push(format!("{value} is shown or listed as lost, and was never committed"));
+                wrong.push(format!("{value} is visible or listed as lost, but was never committed"));
             }
             if !known.insert(*value) {
-                wrong.push(format!("{value} is listed as lost twice, or shown as well"));
+                wrong.push(format!("{value} is listed as lost twice, or is both lost and visible"));
             }
         }
         known.extend(replaced.values());
         let vanished = all.iter().flat_map(|writer| &writer.acknowledged).filter(|value| !known.contains(value));
-        wrong.extend(vanished.map(|value| format!("{value} was acknowledged, and is lost in silence")));
+        wrong.extend(vanished.map(|value| format!("{value} was acknowledged but silently lost")));
         let overwritten = shown.iter().filter(|value| all.iter().any(|writer| writer.has_overwritten(**value)));
-        wrong.extend(
-            overwritten.map(|value| format!("{value} is shown, although a write that saw it was acknowledged")),
-        );
+        wrong
+            .extend(overwritten.map(|value| format!("{value} is visible although an acknowledged write overwrote it")));
         wrong
     }
 
@@ -108,7 +110,7 @@ impl Worker for Overwriter {
         let (id, value) = (self.rng.below(HOT), unique());
         let update = format!("UPDATE registers SET previous = value, value = {value} WHERE id = {id}");
         let seen = client.query(&format!("BEGIN; {update} RETURNING previous"))?;
-        let seen = seen.scalar().and_then(|text| text.parse().ok()).expect("the row is there");
+        let seen = seen.scalar().and_then(|text| text.parse().ok()).expect("row should exist");
         let outcome = client.query("COMMIT");
         if outcome.as_ref().err().is_none_or(is_unknown) {
             self.replaced.insert(value, seen);
@@ -117,7 +119,8 @@ impl Worker for Overwriter {
     }
 }
 
-/// Rewrites the one row of `drafts (id, value)`, by `vector`. It never has more versions than there are copies that write.
+/// Rewrites the single row of `drafts (id, value)` under `vector`. The row must never have more versions than there are
+/// writing replicas.
 #[derive(Default)]
 pub struct Drafter {
     most_siblings: usize,
@@ -126,21 +129,21 @@ pub struct Drafter {
 impl Drafter {
     pub fn audit(all: &[Drafter]) -> Option<String> {
         let most = all.iter().map(|drafter| drafter.most_siblings).max()?;
-        (most >= NODES.len()).then(|| format!("a row has had {most} siblings"))
+        (most >= NODES.len()).then(|| format!("a row had {most} siblings"))
     }
 }
 
 impl Worker for Drafter {
     fn step(&mut self, client: &mut Client) -> Result<(), Error> {
         let siblings = client.query("SELECT coalesce(jsonb_array_length(atoll_siblings), 0) FROM drafts")?;
-        let siblings = siblings.scalar().and_then(|text| text.parse().ok()).expect("the row is there");
+        let siblings = siblings.scalar().and_then(|text| text.parse().ok()).expect("row should exist");
         self.most_siblings = self.most_siblings.max(siblings);
         client.query(&format!("UPDATE drafts SET value = {}", unique())).map(drop)
     }
 }
 
-/// Raises its node's row of `marks (id, n)`, whose quorums overlap, and reads all of them. No read is older than a write that was acknowledged
-/// before it began.
+/// Increases its node's row in `marks (id, n)` and reads all rows. The table's quorums overlap, so a read must reflect
+/// every write acknowledged before the read began.
 pub struct Marker<'a> {
     node: usize,
     acknowledged: &'a [AtomicU64; NODES.len()],
@@ -159,7 +162,7 @@ impl Worker for Marker<'_> {
         let read = lines(&client.query("SELECT n FROM marks ORDER BY id")?);
         let is_fresh = |(read, least): (&String, u64)| read.parse().is_ok_and(|read: u64| read >= least);
         if read.len() != least.len() || !read.iter().zip(least).all(is_fresh) {
-            self.stale.push(format!("node {} has read {read:?} when {least:?} were acknowledged", self.node));
+            self.stale.push(format!("node {} read stale values {read:?} after {least:?} were acknowledged", self.node));
         }
         let mark = unique();
         client.query(&format!("UPDATE marks SET n = {mark} WHERE id = {}", self.node))?;
@@ -168,11 +171,12 @@ impl Worker for Marker<'_> {
     }
 }
 
-/// What is known of `letters (id, kind)`. A row is inserted at one node, and deleted at whichever takes over the session's clock: there it has to
-/// be found. What is deleted stays so, and the rest stays.
+/// The expected state of `letters (id, kind)`. A row is inserted on one node and deleted by a client that adopts the
+/// inserting session's clock, so that client must find it. Deleted rows must stay deleted, and all other rows must
+/// remain.
 #[derive(Default)]
 pub struct Post {
-    /// Rows that are to be deleted, each with the clock of the session that has inserted it.
+    /// Rows awaiting deletion, each with the clock of the session that inserted it.
     sent: VecDeque<(u64, String)>,
     present: BTreeSet<u64>,
     unknown: BTreeSet<u64>,
@@ -183,17 +187,17 @@ impl Post {
     pub fn audit(&self, bed: &Bed) -> Vec<String> {
         let found: BTreeSet<u64> = numbers(bed, "SELECT id FROM letters").into_iter().collect();
         let differing = found.symmetric_difference(&self.present).filter(|id| !self.unknown.contains(id));
-        let is = |id: &u64| if found.contains(id) { "there, though deleted or refused" } else { "lost" };
+        let is = |id: &u64| if found.contains(id) { "present although it was deleted or rejected" } else { "lost" };
         differing.map(|id| format!("letter {id} is {}", is(id))).chain(self.missed.clone()).collect()
     }
 }
 
-/// Works for the [`Post`].
+/// A client that inserts and deletes the rows tracked by a [`Post`].
 pub struct Postman<'a>(pub &'a Mutex<Post>);
 
 impl Postman<'_> {
     fn post(&self) -> MutexGuard<'_, Post> {
-        self.0.lock().expect("nobody panics with it")
+        self.0.lock().expect("mutex should not be poisoned")
     }
 
     fn write(&self, client: &mut Client, id: u64, sql: &str) -> Result<String, Error> {
@@ -207,7 +211,7 @@ impl Postman<'_> {
 
 impl Worker for Postman<'_> {
     fn step(&mut self, client: &mut Client) -> Result<(), Error> {
-        // What the other side of a cut has written would keep this session from all that follows.
+        // A clock from the other side of a partition would make all later statements of this session fail.
         client.query("RESET atoll.session_clock")?;
         let id = unique();
         self.write(client, id, &format!("INSERT INTO letters VALUES ({id}, {})", id % 100))?;
@@ -215,7 +219,7 @@ impl Worker for Postman<'_> {
         let clock = lines(&client.query("SHOW atoll.session_clock")?).concat();
         let mut post = self.post();
         post.sent.push_back((id, clock));
-        // One stays behind, so that it is mostly another node's that is taken.
+        // Leave one entry in the queue, so that a client usually deletes a row inserted on another node.
         let Some((id, clock)) = (post.sent.len() > 1).then(|| post.sent.pop_front()).flatten() else { return Ok(()) };
         drop(post);
         client.query(&format!("SET atoll.session_clock = '{clock}'"))?;

@@ -1,4 +1,4 @@
-//! Roles, owners and privileges.
+//! Tests of roles, owners and privileges.
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn own(relation: &str, owner: &str) -> CatalogCommand {
 }
 
 impl Script {
-    /// Some roles, and a table of Ann's with a sequence.
+    /// Creates several roles and a table with a sequence, owned by `ann`.
     fn with_roles() -> Self {
         let mut s = Script::new();
         for name in ["ann", "bob", "cem", "staff"] {
@@ -41,7 +41,7 @@ impl Script {
     }
 
     fn may(&self, role: &str, relation: &str) -> String {
-        let id = self.catalog.secured_relation(relation).expect("a relation");
+        let id = self.catalog.secured_relation(relation).expect("the relation should exist");
         self.catalog.privileges_of(role, Securable::Relation(id)).each().map(|(_, letter, _)| letter).collect()
     }
 }
@@ -53,13 +53,17 @@ fn owners_have_everything_and_others_what_they_are_given() {
         (s.may("ann", "t"), s.may("bob", "t"), s.may("atoll", "t")),
         ("arwdDxt".into(), "".into(), "arwdDxt".into())
     );
-    assert_eq!((s.may("ann", "t_n_seq"), s.may("bob", "t_n_seq")), ("rwU".into(), "".into()), "the table's owner");
+    assert_eq!(
+        (s.may("ann", "t_n_seq"), s.may("bob", "t_n_seq")),
+        ("rwU".into(), "".into()),
+        "the sequence belongs to the table's owner"
+    );
     s.ok(give("t", Privileges::SELECT, "ann", Some("bob")));
     s.ok(give("t", Privileges::INSERT, "ann", None));
     assert_eq!((s.may("bob", "t"), s.may("cem", "t"), s.may("nobody", "t")), ("ar".into(), "a".into(), "a".into()));
     s.ok(take(grant("t", Privileges::TABLE, "ann", None, false), false));
     assert_eq!((s.may("bob", "t"), s.may("cem", "t")), ("r".into(), "".into()));
-    // An owner may do without.
+    // An owner can revoke its own privileges.
     s.ok(take(grant("t", Privileges::SELECT, "ann", Some("ann"), false), false));
     assert_eq!((s.may("ann", "t"), s.may("atoll", "t")), ("awdDxt".into(), "arwdDxt".into()));
     s.ok(own("t", "cem"));
@@ -76,13 +80,13 @@ fn membership_gives_what_the_role_has() {
     assert_eq!(s.refused(member("cem", "staff")), "0LP01 role \"cem\" is a member of role \"staff\"");
     let attributes = RoleChange { inherit: Some(false), ..RoleChange::default() };
     s.ok(CatalogCommand::AlterRole { name: "bob".into(), attributes });
-    assert_eq!((s.may("bob", "t"), s.may("cem", "t")), ("".into(), "".into()), "only with SET ROLE");
+    assert_eq!((s.may("bob", "t"), s.may("cem", "t")), ("".into(), "".into()), "NOINHERIT requires SET ROLE");
     assert!(s.catalog.is_member("cem", "staff") && !s.catalog.acts_for("cem", "staff"));
     assert!(!s.catalog.is_administrator("cem"));
     s.ok(role(ADMINISTRATORS));
     s.ok(member(ADMINISTRATORS, "cem"));
     assert!(s.catalog.is_administrator("cem") && !s.catalog.is_administrator("bob"));
-    // SET ROLE reaches what INHERIT does not.
+    // SET ROLE also reaches roles whose privileges are not inherited.
     assert!(s.catalog.may_become_administrator(ADMINISTRATORS) && !s.catalog.may_become_administrator("bob"));
     s.ok(member(ADMINISTRATORS, "staff"));
     assert!(!s.catalog.is_administrator("bob") && s.catalog.may_become_administrator("bob"));
@@ -100,7 +104,7 @@ fn what_is_given_on_goes_with_what_it_came_from() {
     s.ok(CatalogCommand::Grant(grant("t", Privileges::SELECT, "ann", Some("bob"), true)));
     assert_eq!(s.catalog.grantor_for("bob", id, Privileges::TABLE), ("bob".into(), Privileges::SELECT));
     assert_eq!(s.catalog.grantor_for("cem", id, Privileges::TABLE).1, Privileges::NONE);
-    assert_eq!(s.catalog.grantor_for("atoll", id, Privileges::SELECT).0, "ann", "in the owner's name");
+    assert_eq!(s.catalog.grantor_for("atoll", id, Privileges::SELECT).0, "ann", "a superuser grants as the owner");
     s.ok(CatalogCommand::Grant(grant("t", Privileges::SELECT, "bob", Some("cem"), true)));
     let back = CatalogCommand::Grant(grant("t", Privileges::SELECT, "cem", Some("bob"), true));
     assert_eq!(s.refused(back), "0LP01 grant options cannot be granted back to your own grantor");
@@ -110,8 +114,8 @@ fn what_is_given_on_goes_with_what_it_came_from() {
     assert_eq!(s.refused(take(from_bob(), false)), "2BP01 dependent privileges exist");
     s.ok(take(from_bob(), true));
     assert_eq!((s.may("bob", "t"), s.may("cem", "t")), ("".into(), "".into()));
-    assert_eq!(s.catalog.stored_list(id).map(Vec::len), Some(1), "the owner's");
-    // DROP OWNED takes it without being told to.
+    assert_eq!(s.catalog.stored_list(id).map(Vec::len), Some(1), "only the owner's entry remains");
+    // DROP OWNED always cascades.
     s.ok(CatalogCommand::Grant(grant("t", Privileges::SELECT, "ann", Some("bob"), true)));
     s.ok(give("t", Privileges::SELECT, "bob", Some("cem")));
     s.ok(CatalogCommand::RevokeAll { role: "bob".into() });
@@ -146,7 +150,7 @@ fn privileges_follow_what_they_are_about() {
     let mut s = Script::with_roles();
     s.ok(give("t_n_seq", Privileges::USAGE, "ann", Some("bob")));
     s.ok(CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: true });
-    assert_eq!(s.may("bob", "t_n_seq"), "U", "the sequence has another id now");
+    assert_eq!(s.may("bob", "t_n_seq"), "U", "the grant must survive the change of sequence ID");
     s.create(at(table("u", "id integer key"), &["bj"]));
     s.ok(CatalogCommand::TakeAccess { relation: "u".into(), from: "t".into() });
     assert_eq!(s.catalog.owner_of(s.table("u").id), "ann");
@@ -159,13 +163,13 @@ fn privileges_follow_what_they_are_about() {
 fn a_catalog_without_owners_is_read() {
     let mut s = Script::new();
     s.create(at(table("t", "id integer key"), &["bj"]));
-    let mut stored = serde_json::to_value(&s.catalog).expect("a catalog is written");
-    let object = stored.as_object_mut().expect("an object");
-    assert!(!object.contains_key("access"), "nothing is written where nothing is said");
+    let mut stored = serde_json::to_value(&s.catalog).expect("the catalog should serialize");
+    let object = stored.as_object_mut().expect("the catalog should be a JSON object");
+    assert!(!object.contains_key("access"), "default access control must not be serialized");
     object.insert("format".into(), 1.into());
     let atoll = serde_json::json!({ "name": "atoll", "login": true, "superuser": true, "password": null });
     object.insert("roles".into(), serde_json::json!({ "atoll": atoll }));
-    let read: Catalog = serde_json::from_value(stored).expect("a catalog is read");
+    let read: Catalog = serde_json::from_value(stored).expect("the catalog should deserialize");
     assert_eq!(read.owner_of(s.table("t").id), BOOTSTRAP_ROLE);
     assert!(read.is_superuser("atoll") && read.roles["atoll"].inherit);
     s.ok(role("ann"));

@@ -1,4 +1,4 @@
-//! Copies that come, go, and are set aside.
+//! Tests of moving replicas and marking them stale.
 
 use super::*;
 
@@ -27,7 +27,7 @@ pub(super) fn rejoin(site: &str) -> CatalogCommand {
     CatalogCommand::Rejoin { site: site.into() }
 }
 
-/// `serving | joining | behind` of a table's fragment.
+/// Formats the replicas of a fragment as `serving | joining | behind`.
 pub(super) fn copies_of(script: &Script, table: &str, at: usize) -> String {
     let name = |id: &SiteId| script.catalog.sites[id].name.clone();
     let f = &script.table(table).fragments[at];
@@ -40,7 +40,7 @@ pub(super) fn copies_of(script: &Script, table: &str, at: usize) -> String {
     )
 }
 
-/// A table in two fragments at `bj` and `hk`, and one that is derived from it.
+/// Creates a table with two fragments, on `bj` and `hk`, and a table derived from it.
 pub(super) fn group() -> Script {
     let mut script = Script::new();
     let mut users = table("users", "id integer key");
@@ -52,7 +52,7 @@ pub(super) fn group() -> Script {
     script
 }
 
-/// A table with copies at `bj` and `hk`.
+/// Creates a table with replicas on `bj` and `hk`.
 pub(super) fn copied(choice: OnReplicaDown) -> Script {
     let mut script = Script::new();
     let mut be_read = table("be_read", "id integer key, n integer unique");
@@ -92,7 +92,7 @@ fn what_would_break_a_promise_is_not_moved() {
     ] {
         assert!(script.refused(command.clone()).starts_with(state), "{command:?}: {}", script.refused(command.clone()));
     }
-    // Foreign keys hold wherever their rows are.
+    // Foreign keys do not restrict moves, because they are enforced across sites.
     let mut parent = table("parent", "id integer key");
     parent.fragmentation = NewFragmentation::Copies;
     parent.sites = vec!["bj".into(), "hk".into()];
@@ -121,10 +121,10 @@ fn a_copy_is_set_aside_and_comes_back() {
     assert!(script.catalog.can_set_behind(serving, false));
     script.ok(behind("hk"));
     assert_eq!(copies_of(&script, "be_read", 0), "bj |  | hk");
-    // Never the last one.
+    // The last serving replica cannot be marked stale.
     assert!(script.refused(behind("bj")).starts_with("55000"));
     assert!(script.refused(behind("hk")).starts_with("55000"));
-    // Its definition cannot change without it; it can be dropped.
+    // While a replica is stale, the table can be dropped but not altered.
     let rename = |to: &str| CatalogCommand::AlterTable {
         table: "be_read".into(),
         change: TableChange::RenameColumn { from: "n".into(), to: to.into() },
@@ -181,7 +181,7 @@ fn a_lost_copy_is_built_elsewhere() {
     assert_eq!(copies_of(&script, "be_read", 0), "bj | sh | hk");
     script.ok(promote("be_read", "be_read", "sh"));
     assert_eq!(copies_of(&script, "be_read", 0), "bj sh |  | ");
-    // Never the last one.
+    // The last serving replica cannot be marked stale.
     script.ok(CatalogCommand::SetBehind { site: "sh".into(), lost: true });
     assert!(script.refused(CatalogCommand::SetBehind { site: "bj".into(), lost: true }).starts_with("55000"));
 }
@@ -189,10 +189,10 @@ fn a_lost_copy_is_built_elsewhere() {
 #[test]
 fn old_catalogs_are_read() {
     let script = group();
-    let mut stored = serde_json::to_value(&script.catalog).expect("a catalog is written");
+    let mut stored = serde_json::to_value(&script.catalog).expect("the catalog should serialize");
     for table in stored["tables"].as_object_mut().expect("tables").values_mut() {
-        table.as_object_mut().expect("a table").remove("on_replica_down");
+        table.as_object_mut().expect("a table should be a JSON object").remove("on_replica_down");
     }
-    let read: Catalog = serde_json::from_value(stored).expect("a catalog is read");
+    let read: Catalog = serde_json::from_value(stored).expect("the catalog should deserialize");
     assert_eq!(read, script.catalog);
 }

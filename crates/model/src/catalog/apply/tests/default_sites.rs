@@ -1,8 +1,8 @@
-//! The sites of tables that name none, in a cluster where a node has several sites.
+//! Tests of default site selection in a cluster whose nodes have several sites.
 
 use super::*;
 
-/// A cluster with the sites `a1`, `b2`, …, each on the node that ends its name.
+/// Creates a cluster with sites such as `a1` and `b2`. The digit is the node that hosts the site.
 fn cluster(sites: &[&str]) -> Script {
     let mut script = Script { catalog: Catalog::initial() };
     for name in sites {
@@ -67,6 +67,6 @@ fn a_replica_group_has_one_member_per_node() -> Result<()> {
 
     let mut command = CatalogCommand::CreateTable(Box::new(whole("w", Replication::Quorum)));
     let error = cluster(&["a1", "b1", "c2"]).catalog.allocate_to_groups(&mut command).expect_err("only two nodes");
-    assert_eq!(error.message(), "replication = 'quorum' needs 3 sites here, there are 2");
+    assert_eq!(error.message(), "replication = 'quorum' requires 3 sites for this table, but found 2");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Replica groups: their options and members, what lies at them, and those that quorum tables make.
+//! Tests of replica groups: options, members, placement and implicit creation for quorum tables.
 
 use super::*;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn begin_move(table: &str, to: &str) -> CatalogCommand {
     CatalogCommand::BeginMove { table: table.into(), fragment: table.into(), from: None, to: to.into() }
 }
 
-/// A table in one piece, with a copy at each of these sites.
+/// Builds an unfragmented table with a replica on each of `sites`.
 fn whole(name: &str, sites: &[&str]) -> NewTable {
     at(with(table(name, "id integer key"), NewFragmentation::Copies), sites)
 }
@@ -36,7 +36,8 @@ fn quorum(table: NewTable) -> NewTable {
     NewTable { replication: Replication::Quorum, ..table }
 }
 
-/// The embedded sites `main`, `bj`, `hk` and `sh`, the databases `m1` to `m4`, and `g`, a group of the first three of those.
+/// Creates the embedded sites `main`, `bj`, `hk` and `sh`, the MySQL sites `m1` to `m4`, and a group `g` of `m1` to
+/// `m3`.
 fn databases() -> Script {
     let mut script = Script::new();
     for name in ["m1", "m2", "m3", "m4"] {
@@ -47,7 +48,8 @@ fn databases() -> Script {
 }
 
 impl Script {
-    /// Applies a command as the node does, after the groups that it needs: their number.
+    /// Creates the groups that a command needs and then applies it, as a node does. Returns the number of groups
+    /// created.
     #[track_caller]
     fn with_groups(&mut self, mut command: CatalogCommand) -> usize {
         let groups = self.catalog.allocate_to_groups(&mut command).unwrap_or_else(|e| panic!("{e}"));
@@ -92,13 +94,13 @@ fn options_that_are_refused() {
     let script = Script::new();
     let four = ("members", "main, bj, hk, sh");
     for (pairs, why) in [
-        (&[][..], "needs the option \"members\""),
+        (&[][..], "option \"members\" is required"),
         (&[("members", "bj, hk")], "3 to 15 members, not 2"),
         (&[("members", "bj, hk, BJ")], "site \"bj\" is named more than once"),
         (&[("members", "bj, hk, ")], "option \"members\""),
         (&[four, ("url", "mysql://h/d")], "unrecognized site option \"url\""),
         (&[four, ("quorum", "all")], "option \"quorum\""),
-        (&[four, ("quorum", "majority"), ("failures", "1")], "is for quorum 'cabinet'"),
+        (&[four, ("quorum", "majority"), ("failures", "1")], "only valid with quorum 'cabinet'"),
         (&[four, ("failures", "0")], "option \"failures\""),
         (&[four, ("failures", "2")], "option \"failures\""),
         (&[four, ("election", "dice")], "option \"election\""),
@@ -115,14 +117,14 @@ fn options_that_are_refused() {
 fn members_are_sites_of_one_engine_that_fail_apart() {
     let mut script = databases();
     assert!(script.refused(group("h", "m1, m2, nowhere")).starts_with("42704"));
-    assert_eq!(script.refused(group("h", "m1, m2, bj")), "22023 members \"m1\" and \"bj\" are of different engines");
-    let nested = "22023 site \"g\" is a replica group, and cannot be a member of one";
+    assert_eq!(script.refused(group("h", "m1, m2, bj")), "22023 members \"m1\" and \"bj\" use different engines");
+    let nested = "22023 site \"g\" is a replica group and cannot be a member of another";
     assert_eq!(script.refused(group("h", "g, m2, m3")), nested);
     assert_eq!(script.refused(set_members("g", "m1, m2, g")), nested);
     for (name, node) in [("n1", "1"), ("n2", "2"), ("n2b", "2")] {
         script.ok(site(name, SiteEngine::Embedded, &[("node", node)]));
     }
-    assert_eq!(script.refused(group("h", "n1, n2, n2b")), "22023 members \"n2\" and \"n2b\" are at the same node");
+    assert_eq!(script.refused(group("h", "n1, n2, n2b")), "22023 members \"n2\" and \"n2b\" are on the same node");
 }
 
 #[test]
@@ -154,7 +156,7 @@ fn a_quorum_table_moves_between_groups_alone() {
     let mut script = databases();
     script.ok(group("h", "bj, hk, sh"));
     assert_eq!(script.create_with_groups(quorum(whole("t", &["g"]))), 0);
-    let refusal = "22023 table \"t\" has replication = 'quorum', and site \"main\" is no replica group";
+    let refusal = "22023 table \"t\" has replication = 'quorum', but site \"main\" is not a replica group";
     assert_eq!(script.refused(begin_move("t", "main")), refusal);
     script.ok(begin_move("t", "h"));
 }
@@ -212,9 +214,9 @@ fn the_sites_of_a_declared_fragment_become_a_group() {
 #[test]
 fn tables_for_which_no_groups_are_made() {
     let script = databases();
-    let too_few = "22023 replication = 'quorum' needs 3 sites here, there are 2";
+    let too_few = "22023 replication = 'quorum' requires 3 sites for this table, but found 2";
     assert_eq!(script.has_no_groups_for(quorum(whole("t", &["bj", "hk"]))), too_few);
-    let idle = "22023 option \"failures\" is for the replica groups that replication = 'quorum' makes";
+    let idle = "22023 option \"failures\" only applies when replication = 'quorum' creates new replica groups";
     for table in [whole("t", &["bj", "hk", "sh"]), quorum(whole("t", &["g"]))] {
         assert_eq!(script.has_no_groups_for(NewTable { group: options(&[("failures", "1")]), ..table }), idle);
     }

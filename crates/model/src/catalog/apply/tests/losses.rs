@@ -1,4 +1,4 @@
-//! Sites that have lost their data, and the repairs after that.
+//! Tests of data loss on a site and of the recovery from it.
 
 use super::copies::{begin, behind, copied, copies_of, group, promote, rejoin};
 use super::*;

@@ -1,4 +1,4 @@
-//! Splits, merges and salted keys.
+//! Tests of splits, merges and salted keys.
 
 use super::*;
 
@@ -23,7 +23,8 @@ fn salt(key: i32, buckets: u32) -> Reshape {
 }
 
 impl Script {
-    /// A whole succession of a table of two integers, in which every row goes to the heir that has it afterwards, and no other row moves.
+    /// Runs a complete repartition of a table with two integer columns. Asserts that each affected row ends up in its
+    /// target fragment and that no other row moves.
     #[track_caller]
     fn reshape(&mut self, name: &str, reshape: Reshape) {
         self.ok(begin(name, reshape));
@@ -84,7 +85,7 @@ fn declared_ranges_keep_their_sites_and_their_heirs_are_relations() {
     for outside in [0, 20] {
         assert_eq!(
             s.refused(begin("t", split("low", Some(outside)))),
-            "22023 the key does not divide fragment \"low\""
+            "22023 split key is out of range for fragment \"low\""
         );
     }
     s.reshape("t", split("low", Some(7)));

@@ -1,4 +1,4 @@
-//! Topics, consumers and materialized views: what comes and goes together.
+//! Tests of creating and dropping topics, consumers and materialized views.
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn a_consumers_tables_lie_with_the_topic_and_go_with_the_consumer() {
     assert!(s.refused(consumer(&"x".repeat(41), "events", &[], false)).starts_with("54000"));
     let before = s.table("atoll.waiting_c").clone();
     s.ok(consumer("c", "events", &[], true));
-    assert_eq!(*s.table("atoll.waiting_c"), before, "what waits goes on waiting");
+    assert_eq!(*s.table("atoll.waiting_c"), before, "pending events must be preserved");
 
     s.ok(consumer("c", "events", &["done"], true));
     assert!(s.refused(drop_table("done", false)).starts_with("2BP01"));

@@ -1,6 +1,6 @@
-//! Splits stored SQL text into tokens, without whitespace and comments.
+//! Splits stored SQL text into tokens, skipping whitespace and comments.
 //!
-//! Invariant: no part of a string literal or a comment becomes a name. Any text can be split, even invalid SQL.
+//! Invariant: no part of a string literal or a comment becomes a name. Any text can be tokenized, even invalid SQL.
 
 use std::ops::Range;
 
@@ -17,14 +17,14 @@ pub(super) enum Kind {
 
 pub(super) struct Token {
     pub(super) kind: Kind,
-    /// Words are in lower case, and quoted names are without their quotes.
+    /// The normalized text: lower case for words, and without quotes for quoted names.
     pub(super) text: String,
-    /// The token's bytes in the SQL text.
+    /// The token's byte range in the SQL text.
     pub(super) span: Range<usize>,
 }
 
 impl Token {
-    /// Whether the token is this keyword or symbol.
+    /// Returns true if the token is the given keyword or symbol.
     pub(super) fn is(&self, text: &str) -> bool {
         matches!(self.kind, Kind::Word | Kind::Symbol) && self.text == text
     }
@@ -77,7 +77,8 @@ fn is_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_' || c == '$'
 }
 
-/// The length of the quoted token at the start of a text. With `escapes`, a backslash escapes the next character.
+/// Returns the length of the quoted token at the start of `text`. With `escapes`, a backslash escapes the next
+/// character.
 fn quoted(text: &str, escapes: bool) -> usize {
     let bytes = text.as_bytes();
     let quote = bytes[0];
@@ -93,7 +94,7 @@ fn quoted(text: &str, escapes: bool) -> usize {
     text.len()
 }
 
-/// The length of `$tag$…$tag$` at the start of a text, or `None` for a parameter such as `$1`.
+/// Returns the length of the `$tag$…$tag$` string at the start of `text`, or `None` for a parameter such as `$1`.
 fn dollar_quoted(text: &str) -> Option<usize> {
     let tag_end = 1 + text[1..].find(|c: char| !c.is_alphanumeric() && c != '_')?;
     let body = text[tag_end..].strip_prefix('$')?;

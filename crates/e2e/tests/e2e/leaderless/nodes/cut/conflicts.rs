@@ -1,13 +1,13 @@
-//! The table of conflicts, cell by cell: what is shown, what is a sibling, and what is listed as lost.
+//! Checks each combination of conflict and resolution policy: the visible row, its siblings and the lost updates.
 //!
-//! Each conflict happens twice, with either side as the later one, so that no order of the sites passes for that of time.
+//! Each conflict runs twice with the sides swapped, so that ordering by site cannot be mistaken for ordering by time.
 
 use super::{CUT, HEALING};
 use crate::leaderless::nodes::stories::Cue;
 use crate::leaderless::nodes::{Bed, NODES, site};
 use crate::leaderless::{NOTHING, THREE};
 
-/// Who writes a row: the side that begins, or the other one.
+/// The side of the partition that performs a write. `One` writes first.
 #[derive(Clone, Copy)]
 enum Side {
     One,
@@ -18,7 +18,8 @@ use Side::{One, Other};
 
 const DELETE: &str = "DELETE FROM @ WHERE id = #";
 
-/// What is written, in the order of time, to the row `#` of the table `@`. It was `(old, old)`, except where the first write inserts it.
+/// The writes of each conflict in chronological order. `@` stands for the table and `#` for the row's key. The row
+/// starts as `(old, old)` unless the first write inserts it.
 const CONFLICTS: [&[(Side, &str)]; 9] = [
     &[(One, "UPDATE @ SET a = 'one', b = 'one' WHERE id = #"), (Other, "UPDATE @ SET a = 'other' WHERE id = #")],
     &[(One, "UPDATE @ SET a = 'one' WHERE id = #"), (Other, "UPDATE @ SET b = 'other' WHERE id = #")],
@@ -35,10 +36,11 @@ const CONFLICTS: [&[(Side, &str)]; 9] = [
     &[(One, DELETE), (Other, DELETE)],
 ];
 
-/// What comes of a conflict: the row as `a,b`; its sibling likewise; and each loss as its side and `operation,lost a,lost b`.
+/// The expected result of a conflict: the visible row as `a,b`, its sibling in the same format, and each lost update as
+/// its side and `operation,lost a,lost b`.
 struct Outcome(Option<&'static str>, Option<&'static str>, &'static [(Side, &'static str)]);
 
-/// A value of `conflict`, and what it makes of each of [`CONFLICTS`].
+/// A value of the `conflict` option and its expected outcome for each of [`CONFLICTS`].
 pub struct Rule(&'static str, [Outcome; CONFLICTS.len()]);
 
 pub const LWW: Rule = Rule(
@@ -86,7 +88,7 @@ pub const CRDT: Rule = Rule(
     ],
 );
 
-/// Each conflict with the key of its row, and the nodes of its two sides.
+/// Returns each conflict's index, its row's key and the nodes of its two sides.
 fn rows() -> impl Iterator<Item = (usize, usize, [usize; 2])> {
     let all = |(first, nodes)| (0..CONFLICTS.len()).map(move |conflict| (conflict, first + conflict, nodes));
     [(10, [1, 3]), (20, [3, 1])].into_iter().flat_map(all)
@@ -139,15 +141,15 @@ pub fn story(bed: &Bed, cue: &Cue, Rule(table, outcomes): &Rule) {
              FROM {table} WHERE atoll_siblings IS NOT NULL ORDER BY id"
         );
         bed.ends_with(table, &sql, &siblings);
-        // They have the columns that the table has.
+        // Siblings use the table's current column names.
         bed.run(1, &format!("ALTER TABLE {table} RENAME COLUMN a TO z"));
         bed.ends_with(table, &sql.replace("'a'", "'z'"), &siblings);
         bed.run(1, &format!("ALTER TABLE {table} RENAME COLUMN z TO a"));
-        // Also a write that keeps the shown row as it is has chosen.
+        // Any write resolves the siblings, even one that leaves the visible row unchanged.
         bed.run(2, &format!("UPDATE {table} SET a = a WHERE id < 20; DELETE FROM {table} WHERE id >= 20"));
         bed.ends_with(table, &sql, &NOTHING);
     }
-    // A write that knows of both sides wins, and loses nothing.
+    // A write that causally follows both sides wins without causing a lost update.
     bed.run(2, &format!("UPDATE {table} SET a = 'new', b = 'new'"));
     bed.ends_with(table, &format!("SELECT DISTINCT a, b FROM {table}"), &["new,new"]);
     assert_eq!(bed.run(3, &listed), lost);

@@ -1,14 +1,15 @@
-//! What both sides have written is put together: counters, sets, requests, and what is derived from rows.
+//! Tests that writes from both sides of a partition are merged: counters, sets, request IDs, indexes and cached
+//! results.
 
 use super::{CUT, HEALING};
 use crate::leaderless::nodes::stories::Cue;
 use crate::leaderless::nodes::{Bed, NODES, is_between_terms};
 use crate::leaderless::{NOTHING, THREE};
 
-/// A row's value before the cut, if it has one; what node 1 and then node 3 do to the row `#`; and its value in the end.
+/// A row's value before the partition (if it exists), the writes on node 1, the writes on node 3, and its final value.
 type Case = (Option<&'static str>, &'static [&'static str], &'static [&'static str], Option<&'static str>);
 
-/// Goes through cases with a table `(id, v)`.
+/// Runs `cases` on a table `(id, v)`, with one row per case.
 fn merge(bed: &Bed, cue: &Cue, table: &str, kind: &str, cases: &[Case]) {
     bed.run(2, &format!("CREATE TABLE {table} (id int PRIMARY KEY, v {kind}) WITH ({THREE}, conflict = 'crdt')"));
     let all = format!("SELECT id, v FROM {table} ORDER BY id");
@@ -57,7 +58,7 @@ pub fn counters(bed: &Bed, cue: &Cue) {
         (Some("0"), LITTLE, LITTLE, Some("-9223372036854775808")),
     ];
     merge(bed, cue, "counters", "counter", cases);
-    // Whatever the sites' shares are, an assignment that is alone gives what it says.
+    // An assignment without concurrent writes sets the exact value, whatever each site has contributed.
     bed.run(2, "UPDATE counters SET v = 1");
     bed.ends_with("counters", "SELECT DISTINCT v FROM counters", &["1"]);
 }
@@ -67,7 +68,7 @@ pub fn sets(bed: &Bed, cue: &Cue) {
         (Some("{m}"), &["SET v || ARRAY['z']"], &["SET v || ARRAY['a', 'z']"], Some("{a,m,z}")),
         (Some("{m,n}"), &["SET array_remove(v, 'm')"], &["SET v || ARRAY['a']"], Some("{a,n}")),
         (Some("{m,n}"), &["SET '{m}'"], &["SET '{n}'"], Some("{}")),
-        // The later removal has not seen that it was added again.
+        // The later removal did not observe the concurrent re-add, so the element remains.
         (Some("{m}"), &["SET '{}'", "SET '{m}'"], &["SET '{}'"], Some("{m}")),
         (Some("{}"), &["SET '{a}'"], &["SET '{a}'", "SET '{}'"], Some("{a}")),
         (None, &["INSERT {b}"], &["INSERT {a}"], Some("{a,b}")),
@@ -85,7 +86,7 @@ pub fn requests(bed: &Bed, cue: &Cue) {
     };
     let is_done = |id: usize, request: &str| {
         let (client, outcome) = bed.attempt(id, &add(request, 1), is_between_terms);
-        assert_eq!(outcome.err().as_ref().and_then(|error| error.sqlstate()), Some("23505"), "{request} at node {id}");
+        assert_eq!(outcome.err().as_ref().and_then(|error| error.sqlstate()), Some("23505"), "{request} on node {id}");
         assert_eq!(client.constraint(), Some("atoll_request_id"));
     };
     let all = "SELECT n FROM orders";
@@ -106,7 +107,7 @@ pub fn requests(bed: &Bed, cue: &Cue) {
     is_done(2, "here");
 
     cue.after(HEALING);
-    // One copy takes its increments back, which is a write like any other: it comes after the first meeting.
+    // One replica undoes its duplicate increments. The undo is an ordinary write, so it arrives after the first merge.
     bed.shows(&NODES, all, &["11111", "11111"]);
     for id in NODES {
         ["twice", "again", "here", "there"].into_iter().for_each(|request| is_done(id, request));
@@ -141,13 +142,13 @@ pub fn indexes(bed: &Bed, cue: &Cue) {
         for id in NODES {
             let mut found = bed.run(id, &sql);
             found.sort();
-            assert_eq!(found, expected, "at node {id}, {sql}");
+            assert_eq!(found, expected, "on node {id}, {sql}");
         }
         let plan = bed.run(2, &format!("EXPLAIN {sql}")).join("\n");
         assert!(plan.contains(index), "{plan}");
     }
 
-    // An answer that a node keeps ends with a change that arrives from another.
+    // A change replicated from another node invalidates a cached result.
     let kept = "SELECT count(*) FROM people WHERE city < 'c'";
     bed.shows(&[NODES, NODES].concat(), kept, &["0"]);
     bed.run(1, "UPDATE people SET city = 'bern' WHERE id = 7");

@@ -1,4 +1,4 @@
-//! Node 3 is cut off from the others, both sides write, and the cut heals.
+//! Node 3 is partitioned from the other nodes, both sides write, and the partition heals.
 
 mod conflicts;
 mod merges;
@@ -8,8 +8,8 @@ use super::Bed;
 use super::stories::{Story, tell};
 use atoll_e2e::network::Network;
 
-const CUT: &str = "the cut";
-const HEALING: &str = "the healing";
+const CUT: &str = "partitioned";
+const HEALING: &str = "healed";
 
 const STORIES: &[Story] = &[
     ("conflicts by lww", |bed, cue| conflicts::story(bed, cue, &conflicts::LWW)),
@@ -18,7 +18,7 @@ const STORIES: &[Story] = &[
     ("counters", merges::counters),
     ("sets", merges::sets),
     ("requests", merges::requests),
-    ("indexes and kept answers", merges::indexes),
+    ("indexes and cached results", merges::indexes),
     ("quorums", promises::quorums),
     ("sessions", promises::sessions),
     ("tombstones", promises::deletions),

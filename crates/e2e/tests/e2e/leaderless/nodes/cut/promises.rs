@@ -1,4 +1,5 @@
-//! What holds although a copy is out of reach: quorums, sessions, deletions, definitions, and every topology.
+//! Tests for the guarantees that hold while a replica is unreachable: quorums, session consistency, deletions, DDL and
+//! every topology.
 
 use super::{CUT, HEALING};
 use crate::leaderless::nodes::stories::Cue;
@@ -10,7 +11,7 @@ pub fn quorums(bed: &Bed, cue: &Cue) {
     for (table, write, read) in [("w2r2", 2, 2), ("w3r1", 3, 1), ("w1r3", 1, 3)] {
         let options = format!("{THREE}, write_quorum = {write}, read_quorum = {read}, topology = 'ring'");
         bed.run(1, &format!("CREATE TABLE {table} (id int PRIMARY KEY) WITH ({options})"));
-        // New sessions, so that nothing but the quorums makes the reader wait.
+        // Use new sessions, so that only the quorums make the reader wait.
         for id in 1..=12 {
             let (writer, reader) = (NODES[id % 3], NODES[(id + 1 + id / 3 % 2) % 3]);
             bed.run(writer, &format!("INSERT INTO {table} VALUES ({id})"));
@@ -27,7 +28,7 @@ pub fn quorums(bed: &Bed, cue: &Cue) {
     let reachable = "SELECT site FROM atoll.leaderless_copies WHERE table_name = 'w2r2' AND reachable ORDER BY 1";
     bed.shows(&[1, 2], reachable, &["main", "node2"]);
     bed.shows(&[3], reachable, &["node3"]);
-    // In a ring, the way of one of these two leads through the third.
+    // In a ring, one of these two directions normally passes through the partitioned node.
     for (writer, reader) in [(1, 2), (2, 1)] {
         let (mut client, _) = bed.done(writer, &format!("INSERT INTO w2r2 VALUES (-{writer})"));
         assert_eq!(rows(&mut client, "SHOW atoll.last_write"), ["natural=2 hinted=0"]);
@@ -55,13 +56,13 @@ pub fn sessions(bed: &Bed, cue: &Cue) {
     let (writer, islander) =
         (clock_after(1, "INSERT INTO notes VALUES (1)"), clock_after(3, "INSERT INTO notes VALUES (3)"));
     assert_eq!(bed.run(2, &with(&writer, READ)), ["1"]);
-    // Against the ring's direction as well.
+    // This also works against the direction of the ring.
     let second = clock_after(2, "INSERT INTO notes VALUES (2)");
     assert_eq!(bed.run(1, &with(&second, READ)), ["1", "2"]);
     let reader = clock_after(2, READ);
     let both = with(&islander, &with(&writer, READ));
     std::thread::scope(|scope| {
-        // Each may take its five seconds.
+        // Run these in parallel, because each may wait five seconds before it fails.
         for (id, sql) in [
             (3, with(&writer, READ)),
             (3, with(&reader, "SELECT * FROM notes WHERE id = 1")),
@@ -70,7 +71,7 @@ pub fn sessions(bed: &Bed, cue: &Cue) {
             (1, with(&islander, READ)),
             (1, both.clone()),
         ] {
-            scope.spawn(move || assert_eq!(bed.refused(id, &sql), "08006", "at node {id}, {sql}"));
+            scope.spawn(move || assert_eq!(bed.refused(id, &sql), "08006", "on node {id}, {sql}"));
         }
     });
     assert_eq!(bed.run(3, &with(&writer, &format!("RESET atoll.session_clock; {READ}"))), ["3"]);
@@ -123,7 +124,7 @@ pub fn definitions(bed: &Bed, cue: &Cue) {
     ] {
         assert_eq!(bed.refused(1, sql), "08006", "{sql}");
     }
-    // The rest of the catalog changes without the third.
+    // DDL on other tables succeeds without node 3.
     bed.run(1, "CREATE TABLE meanwhile (id int) TABLESPACE main");
     bed.run(1, "INSERT INTO forms VALUES (1, 1)");
     bed.run(3, "INSERT INTO forms VALUES (4, 4)");
