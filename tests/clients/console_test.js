@@ -1,9 +1,10 @@
-// The console in Chromium, as a person uses it, at a cluster of three nodes of which one dies meanwhile.
+// Drives the console in Chromium against a three-node cluster, and kills one node during the test.
 //
-//   node console_test.js ADDRESS SQL_PORT VICTIM PID PAGE_PORT     ADDRESS, SQL_PORT: of the node that is used; VICTIM, PID: of another one
+//   node console_test.js ADDRESS SQL_PORT VICTIM PID PAGE_PORT
 //
+// ADDRESS and SQL_PORT belong to the node that serves the console. VICTIM and PID identify the node to kill.
 // The nodes have http://127.0.0.1:PAGE_PORT in cors_origins.
-// ATOLL_SCREENSHOTS names a directory for pictures of every screen.
+// ATOLL_SCREENSHOTS names a directory for screenshots of every screen.
 const assert = require('node:assert/strict');
 const { execSync } = require('node:child_process');
 const fs = require('node:fs');
@@ -14,17 +15,17 @@ const { chromium } = require('playwright-core');
 
 const [address, port, victim, pid, pagePort] = process.argv.slice(2);
 const base = `http://${address}`;
-const HOSTILE = `<img src=x onerror="hit()">'; --`;
-const hostileName = `"${HOSTILE.replaceAll('"', '""')}"`;
-const SCREENS = ['Now', 'Map', 'Query', 'Activity', 'Load', 'Copies', 'Streams', 'API', 'Cluster'];
+const INJECTION = `<img src=x onerror="hit()">'; --`;
+const injectedName = `"${INJECTION.replaceAll('"', '""')}"`;
+const SCREENS = ['Overview', 'Map', 'Query', 'Activity', 'Load', 'Replicas', 'Streams', 'API', 'Cluster'];
 
 let page;
 const sessions = [];
 const panel = (name) => page.getByRole('region', { name, exact: true });
 const click = (name, within = page) => within.getByRole('button', { name, exact: true }).first().click();
-const sees = (text, within = page) => within.getByText(text).filter({ visible: true }).first().waitFor();
+const waitForText = (text, within = page) => within.getByText(text).filter({ visible: true }).first().waitFor();
 const open = (name) => page.getByRole('navigation').getByRole('link', { name }).click();
-const picture = (name) => process.env.ATOLL_SCREENSHOTS && page.screenshot({ path: `${process.env.ATOLL_SCREENSHOTS}/${name}.png`, fullPage: true });
+const screenshot = (name) => process.env.ATOLL_SCREENSHOTS && page.screenshot({ path: `${process.env.ATOLL_SCREENSHOTS}/${name}.png`, fullPage: true });
 
 async function session() {
   const client = new Client({ host: address.split(':')[0], port, user: 'atoll', database: 'atoll' });
@@ -50,14 +51,14 @@ async function prepare(sql) {
     `CREATE TABLE north PARTITION OF users FOR VALUES IN ('north') TABLESPACE ${sites[0]}`,
     `CREATE TABLE south PARTITION OF users FOR VALUES IN ('south') TABLESPACE ${sites[2]}`,
     "INSERT INTO users SELECT i, CASE i % 3 WHEN 0 THEN 'south' ELSE 'north' END, 'user ' || i FROM generate_series(1, 3000) g(i)",
-    `CREATE TABLE ${hostileName} (${hostileName} text PRIMARY KEY) WITH (fragments = 1) TABLESPACE ${sites[0]}`,
+    `CREATE TABLE ${injectedName} (${injectedName} text PRIMARY KEY) WITH (fragments = 1) TABLESPACE ${sites[0]}`,
     `CREATE TOPIC events (note text) WITH (fragments = 1) TABLESPACE ${sites[0]}`,
     `CREATE TABLE numbers (n int) WITH (fragments = 1, cache_ttl = '5 min') TABLESPACE ${sites[0]}`,
     'CREATE CONSUMER numbers ON events AS INSERT INTO numbers SELECT note::int FROM events',
     "CREATE ENDPOINT GET '/users/{id}' RETURNS ROW AS SELECT name FROM users WHERE id = :id",
     "CREATE ENDPOINT POST '/wipe' AS DELETE FROM users",
   ]) await sql.query(statement);
-  await sql.query(`INSERT INTO ${hostileName} VALUES ($1)`, [HOSTILE]);
+  await sql.query(`INSERT INTO ${injectedName} VALUES ($1)`, [INJECTION]);
   return sites;
 }
 
@@ -73,7 +74,7 @@ async function firstView() {
   console.log(`first view: ${sent} bytes, ${compressed} compressed, ${Math.round(await shown.jsonValue())} ms`);
   assert.ok(sent < 60000);
   await click('SQL', panel('Findings'));
-  await sees('FROM atoll.nodes');
+  await waitForText('FROM atoll.nodes');
 }
 
 async function map(sites) {
@@ -81,45 +82,45 @@ async function map(sites) {
   await page.getByRole('combobox').selectOption('users');
   for (const [key, fragment] of [['3', 'south'], ['4', 'north'], ['south', 'south']]) {
     await page.getByLabel('Key').fill(key);
-    await sees(fragment, page.locator('.found'));
+    await waitForText(fragment, page.locator('.found'));
   }
-  await picture('map');
-  await page.getByRole('combobox').selectOption(HOSTILE);
-  await page.getByLabel('Key').fill(HOSTILE);
-  await sees(`belongs to ${HOSTILE}`);
+  await screenshot('map');
+  await page.getByRole('combobox').selectOption(INJECTION);
+  await page.getByLabel('Key').fill(INJECTION);
+  await waitForText(`belongs to ${INJECTION}`);
   await page.locator('.found').click();
   await page.getByLabel('To site').selectOption(sites[1]);
   await confirm();
-  await sees(/^done$/, panel('Moves'));
-  await sees(`, at ${sites[1]}`);
+  await waitForText(/^done$/, panel('Moves'));
+  await waitForText(`, on ${sites[1]}`);
 }
 
 async function query(sites) {
-  // By the keyboard alone.
+  // Use only the keyboard.
   await page.goto(`${base}/console`);
-  await sees('Findings');
+  await waitForText('Findings');
   for (const key of ['Tab', 'Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
   await page.getByLabel('Statement').waitFor();
   for (const key of ['Tab', 'Control+a']) await page.keyboard.press(key);
   await page.keyboard.type('SELECT region, count(*) AS people FROM users GROUP BY 1 ORDER BY 1;');
   await page.keyboard.press('Control+Enter');
-  await sees('2000', panel('Answer'));
-  await sees(`Site ${sites[2]}`);
+  await waitForText('2000', panel('Result'));
+  await waitForText(`Site ${sites[2]}`);
   await click('Plot');
-  await sees('2,000', page.locator('.bars'));
-  await picture('query');
-  await click('Make it an endpoint');
+  await waitForText('2,000', page.locator('.bars'));
+  await screenshot('query');
+  await click('Save as endpoint');
   await page.getByLabel('Path').fill('/regions');
   await confirm();
-  await click('Explain and measure');
-  await sees('ships 1 row');
-  await run(`SELECT *, 9007199254740993 AS big, '=1+1' AS formula FROM ${hostileName}`);
-  await sees('9007199254740993', panel('Answer'));
-  assert.equal(await panel('Answer').getByText(HOSTILE, { exact: true }).count(), 2);
+  await click('Explain analyze');
+  await waitForText('ships 1 row');
+  await run(`SELECT *, 9007199254740993 AS big, '=1+1' AS formula FROM ${injectedName}`);
+  await waitForText('9007199254740993', panel('Result'));
+  assert.equal(await panel('Result').getByText(INJECTION, { exact: true }).count(), 2);
   const [download] = await Promise.all([page.waitForEvent('download'), click('CSV')]);
-  assert.ok(fs.readFileSync(await download.path(), 'utf8').endsWith(`${hostileName},"9007199254740993","'=1+1"\r\n`));
-  await run(`SELECT ${hostileName}::int FROM ${hostileName}`);
-  await sees('<img src=x', page.getByRole('alert'));
+  assert.ok(fs.readFileSync(await download.path(), 'utf8').endsWith(`${injectedName},"9007199254740993","'=1+1"\r\n`));
+  await run(`SELECT ${injectedName}::int FROM ${injectedName}`);
+  await waitForText('<img src=x', page.getByRole('alert'));
 }
 
 async function activity(sql) {
@@ -128,89 +129,89 @@ async function activity(sql) {
   await holder.query("BEGIN; UPDATE users SET name = 'held' WHERE id = 1");
   const waited = waiter.query("UPDATE users SET name = 'waits' WHERE id = 1").catch((error) => error.code);
   await open('Activity');
-  await sees("name = 'waits'", panel('Locks').locator('.tree .tree'));
-  await picture('activity');
+  await waitForText("name = 'waits'", panel('Locks').locator('.tree .tree'));
+  await screenshot('activity');
   await click('Cancel', page.getByRole('row', { name: "name = 'waits'" }));
   await confirm();
   assert.equal(await waited, '57014');
   await holder.query('ROLLBACK');
   await click('Add an index');
-  await sees('CREATE INDEX ON users (name)');
+  await waitForText('CREATE INDEX ON users (name)');
   await confirm();
   await page.getByText('Add an index').waitFor({ state: 'detached' });
 }
 
 async function load(sql) {
   await sql.query('CREATE TABLE likes (post text, who int, PRIMARY KEY (post, who)) PARTITION BY HASH (post) WITH (fragments = 1)');
-  for (let who = 0; who < 200; who++) await sql.query('INSERT INTO likes VALUES ($1, $2)', [who % 4 ? HOSTILE : `post ${who}`, who]);
-  const [now, before] = [panel('Load now'), panel('Load before')];
+  for (let who = 0; who < 200; who++) await sql.query('INSERT INTO likes VALUES ($1, $2)', [who % 4 ? INJECTION : `post ${who}`, who]);
+  const [now, before] = [panel('Current load'), panel('Previous load')];
   const act = async (button, within = now) => {
     await click(button, within);
     await confirm();
   };
   await open('Load');
   await now.getByRole('combobox').selectOption('likes');
-  await act('Salt', now.locator('.row', { hasText: HOSTILE }));
-  await sees('BUCKET 3 OF 4', now);
-  await sees(HOSTILE, before.locator('table'));
-  await picture('load');
+  await act('Salt', now.locator('.row', { hasText: INJECTION }));
+  await waitForText('BUCKET 3 OF 4', now);
+  await waitForText(INJECTION, before.locator('table'));
+  await screenshot('load');
   await act('Unsalt');
   await now.getByText('BUCKET 3 OF 4').waitFor({ state: 'detached' });
   await act('Split');
-  await sees('modulus 2, remainder 1', now);
-  await sees('modulus 1, remainder 0', before);
+  await waitForText('modulus 2, remainder 1', now);
+  await waitForText('modulus 1, remainder 0', before);
   await act('Merge');
-  await sees('modulus 1, remainder 0', now);
+  await waitForText('modulus 1, remainder 0', now);
   await act('Reset counters');
-  await sees('RESET FRAGMENT STATISTICS', before);
-  for (let who = 200; who < 400; who++) await sql.query('INSERT INTO likes VALUES ($1, $2)', [HOSTILE, who]);
+  await waitForText('RESET FRAGMENT STATISTICS', before);
+  for (let who = 200; who < 400; who++) await sql.query('INSERT INTO likes VALUES ($1, $2)', [INJECTION, who]);
   const dialog = page.getByRole('dialog');
-  await click('Split what is hot', now);
+  await click('Split hot fragments', now);
   await click('Run', dialog);
-  await sees('whose rows SALT KEY can spread', dialog);
+  await waitForText('whose rows SALT KEY can spread', dialog);
   await click('Close', dialog);
   await click('Salt a key', now);
-  await dialog.getByRole('textbox').fill(HOSTILE);
+  await dialog.getByRole('textbox').fill(INJECTION);
   await confirm();
-  await sees('BUCKET 3 OF 4', now);
+  await waitForText('BUCKET 3 OF 4', now);
   await sql.query('DROP TABLE likes');
 }
 
-async function copies(sql) {
-  await open('Copies');
-  await sees('No table has');
+async function replicas(sql) {
+  await open('Replicas');
+  await waitForText('No table has');
   await sql.query("CREATE TABLE carts (id int PRIMARY KEY) WITH (fragments = 1, replicas = 3, replication = 'leaderless')");
-  await sees('3 copies have all that was written');
-  await sees('No write was discarded', panel('Lost updates'));
+  await waitForText('3 replicas have received all writes');
+  await waitForText('No write was discarded', panel('Lost updates'));
 }
 
 async function streams(sql) {
-  await sql.query("INSERT INTO events VALUES ('1'), ($1)", [HOSTILE]);
+  await sql.query("INSERT INTO events VALUES ('1'), ($1)", [INJECTION]);
   await open('Streams');
-  await sees(HOSTILE, panel('Set aside by numbers'));
-  await click('Last events');
-  await sees(HOSTILE, panel('Last events of events'));
-  await picture('streams');
+  await waitForText(INJECTION, panel('Dead-lettered events of numbers'));
+  await click('Latest events');
+  await waitForText(INJECTION, panel('Latest events of events'));
+  await screenshot('streams');
   await sql.query('CREATE OR REPLACE CONSUMER numbers ON events AS INSERT INTO numbers SELECT length(note) FROM events');
-  await click('Send again');
+  await click('Retry');
   await confirm();
-  await panel('Set aside by numbers').waitFor({ state: 'detached' });
+  await panel('Dead-lettered events of numbers').waitFor({ state: 'detached' });
 }
 
 async function api(sql) {
   await sql.query('SELECT sum(n) FROM numbers');
   await open('API');
-  await sees('GET /regions');
+  await waitForText('GET /regions');
   await page.getByText('GET /users/{id}').click();
   await page.getByLabel('id', { exact: true }).fill('7');
   await page.keyboard.press('Enter');
-  await sees('"user 7"');
-  await sees('1 call, 0 failed');
-  await sees('SELECT sum(n) FROM numbers', panel('Cache'));
-  await picture('api');
-  await click('Empty the cache');
+  await waitForText('"user 7"');
+  await waitForText('1 call, 0 failed');
+  await waitForText('SELECT sum(n) FROM numbers', panel('Cache'));
+  await screenshot('api');
+  await click('Clear cache');
   await confirm();
-  await sees('Answers are kept where');
+  await waitForText('No cached results');
 }
 
 async function narrowAndDark() {
@@ -218,20 +219,20 @@ async function narrowAndDark() {
   await page.emulateMedia({ colorScheme: 'dark' });
   for (const screen of SCREENS) {
     await open(screen);
-    await page.waitForFunction((title) => document.title.startsWith(title) && document.querySelector('section') && !document.body.innerText.includes('Asking…'), screen);
+    await page.waitForFunction((title) => document.title.startsWith(title) && document.querySelector('section') && !document.body.innerText.includes('Loading…'), screen);
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, screen);
     assert.deepEqual(await page.getByRole('alert').allInnerTexts(), [], screen);
     assert.equal(await page.locator('main img').count(), 0, screen);
-    await picture(`narrow-${screen}`);
+    await screenshot(`narrow-${screen}`);
   }
   await page.setViewportSize({ width: 1400, height: 800 });
   await page.emulateMedia({ colorScheme: 'light' });
 }
 
-/** The browser's machine may do everything here without a password. A page from elsewhere may not. */
-async function foreignPage(browser, sql) {
+/** Local requests need no password here, so a page from another origin must not be able to read or change data. */
+async function crossOriginPage(browser, sql) {
   const server = http.createServer((_, response) => response.setHeader('content-type', 'text/html').end(`<iframe src="${base}/console"></iframe>`));
-  await new Promise((listens) => server.listen(0, '127.0.0.1', listens));
+  await new Promise((resolve) => server.listen(0, '127.0.0.1', resolve));
   const foreign = await browser.newPage();
   await foreign.goto(`http://127.0.0.1:${server.address().port}/`);
   const read = await foreign.evaluate(async (base) => {
@@ -254,7 +255,7 @@ async function foreignPage(browser, sql) {
 async function allowedPage(browser, sql) {
   await sql.query("CREATE ENDPOINT PUT '/echo' RETURNS ROW AS SELECT CAST(:text AS text) AS text");
   const server = http.createServer((_, response) => response.setHeader('content-type', 'text/html').end('<p>app</p>'));
-  await new Promise((listens) => server.listen(Number(pagePort), '127.0.0.1', listens));
+  await new Promise((resolve) => server.listen(Number(pagePort), '127.0.0.1', resolve));
   const app = await browser.newPage();
   await app.goto(`http://127.0.0.1:${pagePort}/`);
   const results = await app.evaluate(async (base) => {
@@ -278,36 +279,36 @@ async function allowedPage(browser, sql) {
 async function lostNode() {
   await open('Cluster');
   const card = page.getByRole('group', { name: `Node ${victim}` });
-  await sees('Do not stop it now', card);
+  await waitForText('Not safe to stop', card);
   process.kill(Number(pid), 'SIGKILL');
-  await sees('It is away', card);
-  await sees('The other nodes would be no majority');
-  await picture('cluster');
-  await open('Now');
-  await sees(`Node ${victim} is down`);
-  await sees(/of users.* cannot be read or written.*Start it again/);
-  await picture('now');
+  await waitForText('Offline: restart it', card);
+  await waitForText('The remaining nodes would not form a majority');
+  await screenshot('cluster');
+  await open('Overview');
+  await waitForText(`Node ${victim} is down`);
+  await waitForText(/of users.* cannot be read or written.*Restart the node/);
+  await screenshot('now');
   await open('Map');
-  await sees('south (down)');
-  await open('Copies');
-  await sees('1 copy cannot be reached');
+  await waitForText('south (down)');
+  await open('Replicas');
+  await waitForText('1 replica cannot be reached');
 }
 
 async function logIn() {
   await open('Query');
   await run("CREATE ROLE ann LOGIN PASSWORD 'sésame'; ALTER ROLE atoll PASSWORD 'other'");
-  await panel('Answer').or(page.getByLabel('Password')).waitFor();
+  await panel('Result').or(page.getByLabel('Password')).waitFor();
   await page.reload();
   for (const password of ['wrong', 'sésame']) {
     await page.getByLabel('User').fill('ann');
     await page.getByLabel('Password').fill(password);
     await click('Log in');
-    await sees(password === 'wrong' ? 'password authentication failed' : 'Log out');
+    await waitForText(password === 'wrong' ? 'password authentication failed' : 'Log out');
   }
   await run("SELECT atoll.locate('users', 4)");
-  await sees('permission denied for table users');
+  await waitForText('permission denied for table users');
   await open('Activity');
-  await sees('<insufficient privilege>');
+  await waitForText('<insufficient privilege>');
   await click('Log out');
   await page.getByLabel('Password').waitFor();
 }
@@ -319,14 +320,14 @@ async function main() {
     const sql = await session();
     const sites = await prepare(sql);
     page = await browser.newPage({ viewport: { width: 1400, height: 800 } });
-    const wrong = [];
-    page.on('pageerror', (error) => wrong.push(error.stack));
-    page.on('request', (request) => new URL(request.url()).origin === base || wrong.push(request.url()));
-    const steps = [firstView, () => map(sites), () => query(sites), activity, load, copies, streams, api, narrowAndDark, () => foreignPage(browser, sql), () => allowedPage(browser, sql), lostNode, logIn];
+    const problems = [];
+    page.on('pageerror', (error) => problems.push(error.stack));
+    page.on('request', (request) => new URL(request.url()).origin === base || problems.push(request.url()));
+    const steps = [firstView, () => map(sites), () => query(sites), activity, load, replicas, streams, api, narrowAndDark, () => crossOriginPage(browser, sql), () => allowedPage(browser, sql), lostNode, logIn];
     for (const step of steps) {
-      await step(sql).catch(async (error) => assert.fail(`${error.stack}\n${wrong}\n${await page.locator('body').innerText()}`));
+      await step(sql).catch(async (error) => assert.fail(`${error.stack}\n${problems}\n${await page.locator('body').innerText()}`));
     }
-    assert.deepEqual(wrong, []);
+    assert.deepEqual(problems, []);
   } finally {
     await Promise.all([browser.close(), ...sessions.map((client) => client.end())]);
   }

@@ -1,43 +1,43 @@
-// What screens are made of. Whatever comes from the database is a text node or the value of an attribute, never markup.
+// Shared UI components. Data from the database is rendered only as text nodes or attribute values, never as markup.
 
 import { html, useLayoutEffect, useRef, useState } from './vendor/preact.js';
-import { ask, refresh } from './server.js';
+import { runQuery, refresh } from './server.js';
 
-/** Rows that a table shows at first. */
-const PAGE = 200;
+/** Number of rows that a table shows initially. */
+const PAGE_SIZE = 200;
 
-export const figure = (n) => (n == null ? '–' : n.toLocaleString('en', Math.abs(n) < 100 ? { maximumSignificantDigits: 3 } : { maximumFractionDigits: 0 }));
-export const counted = (n, one, many = `${one}s`) => `${figure(n)} ${n === 1 ? one : many}`;
-export const listed = (names) => names.slice(0, 6).join(', ') + (names.length > 6 ? ` and ${names.length - 6} more` : '');
+export const formatNumber = (n) => (n == null ? '–' : n.toLocaleString('en', Math.abs(n) < 100 ? { maximumSignificantDigits: 3 } : { maximumFractionDigits: 0 }));
+export const formatCount = (n, one, many = `${one}s`) => `${formatNumber(n)} ${n === 1 ? one : many}`;
+export const formatList = (names) => names.slice(0, 6).join(', ') + (names.length > 6 ? ` and ${names.length - 6} more` : '');
 export const text = (value) => (typeof value === 'string' ? value : JSON.stringify(value));
 export const isNumber = ({ type }) => /^(smallint|integer|bigint|real|double precision|numeric(\(.*\))?)$/.test(type);
 
 export function size(bytes) {
   const power = Math.min(4, Math.floor(Math.log10(Math.max(bytes, 1)) / 3));
-  return `${figure(bytes / 1000 ** power)} ${['B', 'kB', 'MB', 'GB', 'TB'][power]}`;
+  return `${formatNumber(bytes / 1000 ** power)} ${['B', 'kB', 'MB', 'GB', 'TB'][power]}`;
 }
 
-/** Gives the user a file. Its type is none that a browser would show. */
+/** Downloads `content` as a file. The media type prevents the browser from rendering it. */
 export function save(file, content) {
   const href = URL.createObjectURL(new Blob([content], { type: 'application/octet-stream' }));
   Object.assign(document.createElement('a'), { href, download: file }).click();
   URL.revokeObjectURL(href);
 }
 
-/** Handles a form's submission with the values of its fields. */
-export const submitted = (handle) => (event) => {
+/** Returns a submit handler that passes the form's field values to `handle`. */
+export const onFormSubmit = (handle) => (event) => {
   event.preventDefault();
   handle(Object.fromEntries(new FormData(event.target)));
 };
 
-/** What the last of some work has come to, { busy, answer, error }, and the function that begins some. */
-export function useWork() {
+/** Returns the state of the latest asynchronous task, { busy, result, error }, and a function that starts a task. */
+export function useTask() {
   const [state, setState] = useState({});
-  const begin = async (work) => {
+  const startTask = async (work) => {
     setState({ busy: true });
-    setState(await work().then((answer) => ({ answer }), (error) => ({ error })));
+    setState(await work().then((result) => ({ result }), (error) => ({ error })));
   };
-  return [state, begin];
+  return [state, startTask];
 }
 
 export const Failure = ({ error }) => error && html`
@@ -46,7 +46,7 @@ export const Failure = ({ error }) => error && html`
     <p>${error.detail} ${error.hint}</p>
   </div>`;
 
-/** A part of a screen that shows the answers to `queries`, and on demand their SQL. `children` is a function of their rows. */
+/** A panel that shows the results of `queries`, and their SQL on request. `children` is a function of their rows. */
 export function Panel({ title, queries, tools, children }) {
   const [showsSql, setShowsSql] = useState(false);
   const error = queries.find((query) => query.error)?.error;
@@ -61,19 +61,19 @@ export function Panel({ title, queries, tools, children }) {
       ${showsSql && queries.map(({ sql }) => html`<pre>${sql};</pre>`)}
       <${Failure} error=${error} />
       ${isReady && html`<div class="stack ${error ? 'stale' : ''}">${children(...queries.map((query) => query.data))}</div>`}
-      ${!isReady && !error && html`<p class="quiet">Asking…</p>`}
+      ${!isReady && !error && html`<p class="quiet">Loading…</p>`}
     </section>`;
 }
 
-/** The rows of an answer. `cells` has functions of a row for columns that are not shown as they are; `action` gives a last cell. */
+/** A result table. `cells` maps column names to custom renderers of a row. `action` renders an extra last cell. */
 export function Rows({ of: { data, columns }, empty = 'No rows.', cells = {}, action, rowKey, exact }) {
-  const [shown, setShown] = useState(PAGE);
+  const [shown, setShown] = useState(PAGE_SIZE);
   if (!data.length) return html`<p class="quiet">${empty}</p>`;
   const cell = (row, column) => {
     const value = row[column.name];
     if (value === null) return html`<td class="quiet ${isNumber(column) ? 'number' : ''}">${exact ? 'NULL' : '–'}</td>`;
     const isTime = !exact && column.type === 'timestamp with time zone';
-    const plain = isTime ? new Date(value).toLocaleString() : typeof value === 'number' && !exact ? figure(value) : text(value);
+    const plain = isTime ? new Date(value).toLocaleString() : typeof value === 'number' && !exact ? formatNumber(value) : text(value);
     const content = Object.hasOwn(cells, column.name) ? cells[column.name](row) : plain;
     return html`<td class=${isNumber(column) ? 'number' : content.length > 40 ? 'long' : ''}>${content}</td>`;
   };
@@ -89,34 +89,36 @@ export function Rows({ of: { data, columns }, empty = 'No rows.', cells = {}, ac
         </tbody>
       </table>
     </div>
-    ${data.length > shown && html`<p><button onClick=${() => setShown(shown * 4)}>Show more of ${figure(data.length)} rows</button></p>`}`;
+    ${data.length > shown && html`<p><button onClick=${() => setShown(shown * 4)}>Show more of ${formatNumber(data.length)} rows</button></p>`}`;
 }
 
-/** A panel of one query's rows. */
+/** A panel that shows the rows of one query. */
 export const Listing = ({ title, of, tools, ...rest }) => html`
   <${Panel} title=${title} tools=${tools} queries=${[of]}>${() => html`<${Rows} of=${of} ...${rest} />`}<//>`;
 
 /**
- * Proposes a statement, which is shown and runs when the user says so. `sql` is its text, or a function of the value of `field`:
- * { label, value, isOptional } or { label, options }. `onRun` is called before it runs, and what that returns when it has. The dialog belongs to the page, so it stays as it is while panels change.
+ * Shows a statement in a dialog and runs it when the user confirms. `sql` is the statement, or a function that builds
+ * it from the value of `field`, which is { label, value, isOptional } or { label, options }. `onRun` is called before
+ * the statement runs, and may return a callback that is called after it succeeds. The shell owns the dialog, so panel
+ * updates do not affect it.
  */
-export const propose = (proposal) => dispatchEvent(new CustomEvent('atoll-propose', { detail: proposal }));
+export const confirmStatement = (proposal) => dispatchEvent(new CustomEvent('atoll-propose', { detail: proposal }));
 
-export const Action = (proposal) => html`<button onClick=${() => propose(proposal)}>${proposal.title}</button>`;
+export const Action = (proposal) => html`<button onClick=${() => confirmStatement(proposal)}>${proposal.title}</button>`;
 
-export function Proposal({ title, note, sql, field, showsRows, onRun, onClose }) {
+export function StatementDialog({ title, note, sql, field, showsRows, onRun, onClose }) {
   const dialog = useRef();
   const [value, setValue] = useState(field?.value ?? field?.options?.[0] ?? '');
-  const [{ busy, answer, error }, begin] = useWork();
+  const [{ busy, result, error }, startTask] = useTask();
   useLayoutEffect(() => {
     dialog.current.addEventListener('close', onClose);
     dialog.current.showModal();
   }, []);
   const statement = field ? sql(value) : sql;
-  const run = () => begin(async () => {
-    const hasRun = onRun?.(statement);
-    const done = await ask(statement);
-    hasRun?.();
+  const run = () => startTask(async () => {
+    const onSuccess = onRun?.(statement);
+    const done = await runQuery(statement);
+    onSuccess?.();
     refresh();
     if (!showsRows) dialog.current?.close();
     return done;
@@ -124,7 +126,7 @@ export function Proposal({ title, note, sql, field, showsRows, onRun, onClose })
   const onInput = (event) => setValue(event.target.value);
   return html`
     <dialog ref=${dialog} aria-label=${title}>
-      <form class="stack" onSubmit=${submitted(run)}>
+      <form class="stack" onSubmit=${onFormSubmit(run)}>
         <h2>${title}</h2>
         ${note && html`<p>${note}</p>`}
         ${field && html`<label>${field.label} ${field.options
@@ -132,7 +134,7 @@ export function Proposal({ title, note, sql, field, showsRows, onRun, onClose })
           : html`<input required=${!field.isOptional} value=${value} onInput=${onInput} />`}</label>`}
         <pre>${statement}</pre>
         <${Failure} error=${error} />
-        ${answer && showsRows && html`<${Rows} of=${answer} />`}
+        ${result && showsRows && html`<${Rows} of=${result} />`}
         <div class="row">
           <button class="primary" disabled=${busy}>${busy ? 'Running…' : 'Run'}</button>
           <button type="button" onClick=${() => dialog.current.close()}>Close</button>
