@@ -4,7 +4,7 @@
 #   docker compose exec node1 cat /run/secrets/password      # the password of the role atoll
 #   docker compose exec grafana cat /run/secrets/password    # the password of Grafana's user admin
 #
-# Invariant: each secret is in a volume that only its users mount. Only `secrets` mounts the authority's key.
+# Invariant: each secret is in a volume that only its users mount. Only `secrets` mounts the CA key.
 name: atoll
 
 x-atoll: &atoll
@@ -21,7 +21,7 @@ x-node: &node
     secrets: {condition: service_completed_successfully}
 
 x-node-environment: &node-environment
-  # A node whose join list includes itself never founds a cluster. The service `init` does that, once.
+  # A node whose join list includes itself never creates a cluster. The `init` service does that once.
   ATOLL_JOIN: node1:7433,node2:7433,node3:7433
   ATOLL_CLUSTER_ADDR: 0.0.0.0:7433
   ATOLL_CLUSTER_CA: /run/secrets/ca.pem
@@ -32,7 +32,7 @@ x-node-environment: &node-environment
   ATOLL_LIMITS_TOTAL_MEMORY: ${NODE_MEMORY:-2GiB}
 
 services:
-  # Generates the passwords and the authority on the first run, and issues the nodes' certificates on every run.
+  # Generates the passwords and the CA on the first run, and issues the nodes' certificates on every run.
   secrets:
     <<: *atoll
     build:
@@ -96,7 +96,8 @@ services:
     volumes: ["node3-data:/var/lib/atoll", "node3-secrets:/run/secrets:ro"]
     ports: ["127.0.0.1:5435:5433", "127.0.0.1:8082:8080"]
 
-  # Founds the cluster if there is none. The nodes are not healthy before that, so it waits only for their start.
+  # Initializes the cluster if necessary. The nodes are not healthy until then, so this service waits only for them to
+  # start.
   init:
     <<: *atoll
     command: [init]

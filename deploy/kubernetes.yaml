@@ -1,7 +1,7 @@
 # Three Atoll nodes on Kubernetes 1.31 or later. docs/deployment.md shows how to create the Secret `atoll` and how to
 # replace the image's name.
 #
-# Invariant: the pod atoll-N is node N, and mounts no other node's key. Only the Job founds a cluster.
+# Invariant: the pod atoll-N is node N, and mounts no other node's key. Only the Job initializes the cluster.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -135,13 +135,13 @@ spec:
         resources:
           requests: {storage: 20Gi}
 ---
-# Founds the cluster if there is none, with the settings and the certificate of node 1.
+# Initializes the cluster if necessary, with the settings and the certificate of node 1.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: atoll-init
 spec:
-  # A Job cannot be changed, so it must be gone before the manifest is applied with another image.
+  # A Job is immutable, so it must be deleted before the manifest is applied with another image.
   ttlSecondsAfterFinished: 60
   template:
     metadata:

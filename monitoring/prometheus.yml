@@ -5,6 +5,6 @@ rule_files:
   - alerts.yml
 scrape_configs:
   - job_name: atoll
-    # Every node of a cluster.
+    # List every node of the cluster.
     static_configs:
       - targets: ['127.0.0.1:8080']
