@@ -1,15 +1,16 @@
-# Private database servers, for the scripts of the examples, which source this file.
+# Runs private database servers. The example scripts source this file.
 #
-# Each server lies in a directory of its own, listens on a free port of the loopback interface and nowhere else, and lets nobody in
-# without the password, which is another one each time. When the script ends, however it ends, all processes are stopped and all
-# files removed. PostgreSQL and MariaDB refuse to be run by root: then they run as the users of their packages, or as nobody.
+# Each server has its own directory, listens on a free loopback port, and requires a password that is generated for each
+# run. When the script exits for any reason, all processes are stopped and all files are removed. PostgreSQL and MariaDB
+# cannot run as root, so under root they run as their packages' users, or as the user `nobody`.
 #
-# What a script gets: $work, an empty directory; $password; ${port[NAME]}; say, die, find_atoll, is_taken, take_port, free_port, begin, wait_for, end_process,
-# start_postgres, query_postgres, start_mariadb, start_mariadb_again, query_mariadb.
+# Provides $work (an empty directory), $password, ${port[NAME]}, and the functions say, die, find_atoll, is_taken,
+# take_port, free_port, start_process, wait_for, stop_process, start_postgres, query_postgres, start_mariadb,
+# restart_mariadb and query_mariadb.
 
 declare -A port=() process=() accounts=()
-# In the order in which they were begun; they are ended in the opposite one.
-begun=()
+# Process names in start order. They are stopped in reverse order.
+started_processes=()
 last_signal=TERM
 
 say() { printf '%s\n' "$*"; }
@@ -20,15 +21,15 @@ die() {
 }
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/atoll-example-XXXXXX")
-chmod 711 "$work" # the servers' users pass through; nobody else finds anything to read
+chmod 711 "$work" # the servers' users can traverse it, but other users cannot list it
 umask 077
 password=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
 
 clean_up() {
     local status=$? i
     trap - EXIT INT TERM HUP
-    for ((i = ${#begun[@]} - 1; i >= 0; i--)); do
-        end_process "${begun[i]}" "$last_signal"
+    for ((i = ${#started_processes[@]} - 1; i >= 0; i--)); do
+        stop_process "${started_processes[i]}" "$last_signal"
     done
     rm -rf "$work"
     exit "$status"
@@ -53,19 +54,20 @@ find_atoll() {
     realpath "$found"
 }
 
-# is_taken PORT: whether somebody listens there.
+# is_taken PORT: succeeds if a process listens on the port.
 is_taken() { (: <>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
-# take_port NAME VARIABLE NUMBER: before anything is started, so that nobody else's server is taken for this script's.
+# take_port NAME VARIABLE NUMBER: reserves a port. Call it before starting anything, so that an unrelated server is not
+# mistaken for this script's.
 take_port() {
-    [[ $3 =~ ^[1-9][0-9]{0,4}$ ]] && (($3 < 65536)) || die "$2=$3 is no port"
+    [[ $3 =~ ^[1-9][0-9]{0,4}$ ]] && (($3 < 65536)) || die "$2=$3 is not a valid port"
     if [[ " ${port[*]} " == *" $3 "* ]] || is_taken "$3"; then
-        die "port $3 is in use: set $2 to another one"
+        die "port $3 is in use: set $2 to another port"
     fi
     port[$1]=$3
 }
 
-# Sets $free to a port on which nobody listens. Below those that the system gives to clients.
+# Sets $free to an unused port below the ephemeral port range.
 free_port() {
     local tries
     for ((tries = 0; tries < 1000; tries++)); do
@@ -76,23 +78,23 @@ free_port() {
     die "no port is free"
 }
 
-# begin NAME COMMAND...: starts a process, with its output in $work/NAME.log. In a session of its own: a Ctrl-C is for the script, which
-# ends everything in order.
-begin() {
+# start_process NAME COMMAND...: starts a process that logs to $work/NAME.log. It runs in a separate session, so that
+# Ctrl-C reaches only the script, which then stops everything in order.
+start_process() {
     local name=$1
     shift
     setsid "$@" </dev/null >>"$work/$name.log" 2>&1 &
     process[$name]=$!
-    begun+=("$name")
-    disown # The shell need not say how it has ended.
+    started_processes+=("$name")
+    disown # Suppress the shell's job status message.
 }
 
-# end_process NAME SIGNAL: sends the signal and waits for the end, 20 s at most.
-end_process() {
+# stop_process NAME SIGNAL: sends the signal and waits up to 20 s for the process to exit.
+stop_process() {
     local id=${process[$1]:-} tries
     [[ -n $id ]] || return 0
     unset "process[$1]"
-    # It may have ended by itself, or be stopped.
+    # The process may have exited already, or be suspended.
     kill "-$2" "$id" 2>/dev/null || true
     kill -CONT "$id" 2>/dev/null || true
     for ((tries = 0; tries < 400; tries++)); do
@@ -102,7 +104,7 @@ end_process() {
     kill -KILL "$id" 2>/dev/null || true
 }
 
-# wait_for NAME COMMAND...: until the command succeeds.
+# wait_for NAME COMMAND...: retries the command until it succeeds.
 wait_for() {
     local name=$1 end=$((SECONDS + 30))
     shift
@@ -113,13 +115,14 @@ wait_for() {
         fi
         if ((SECONDS >= end)); then
             tail -n 20 "$work/$name.log" >&2
-            die "$name does not answer after 30 s: see the lines above"
+            die "$name did not respond within 30 s: see the lines above"
         fi
         sleep 0.05
     done
 }
 
-# private_directory NAME USER: a server's directory, and in ${accounts[NAME]} what a command has to begin with to be run as who owns it.
+# private_directory NAME USER: creates a server's directory, and sets ${accounts[NAME]} to the command prefix that runs
+# a program as its owner.
 private_directory() {
     local directory=$work/$1 user=$2
     mkdir -m 700 "$directory"
@@ -131,7 +134,7 @@ private_directory() {
     fi
 }
 
-# start_postgres NAME [SETTING=VALUE...]: a PostgreSQL server with the superuser postgres.
+# start_postgres NAME [SETTING=VALUE...]: starts a PostgreSQL server with the superuser postgres.
 start_postgres() {
     local name=$1 directory=$work/$1 bin as settings=() setting
     shift
@@ -143,7 +146,7 @@ start_postgres() {
     as=${accounts[$name]}
     printf '%s\n' "$password" >"$directory/password"
     chown --reference="$directory" "$directory/password"
-    # shellcheck disable=SC2086 # $as is words
+    # shellcheck disable=SC2086 # $as must be split into words
     (cd "$directory" && $as "$bin/initdb" --no-sync --username=postgres --auth=scram-sha-256 --pwfile=password --encoding=UTF8 \
         --locale=C.UTF-8 --pgdata=data >"$work/$name.log" 2>&1) || {
         cat "$work/$name.log" >&2
@@ -154,7 +157,7 @@ start_postgres() {
     free_port
     port[$name]=$free
     # shellcheck disable=SC2086
-    begin "$name" $as "$bin/postgres" -D "$directory/data" -c listen_addresses=127.0.0.1 -c unix_socket_directories= \
+    start_process "$name" $as "$bin/postgres" -D "$directory/data" -c listen_addresses=127.0.0.1 -c unix_socket_directories= \
         -c "port=$free" "${settings[@]}"
     wait_for "$name" query_postgres "$name" 'SELECT 1'
 }
@@ -165,8 +168,8 @@ query_postgres() {
         --dbname=postgres --command="$2"
 }
 
-# start_mariadb NAME DATABASE [NAME DATABASE]...: MariaDB servers with one database each, which belongs to the user ddb_user. They are
-# made at the same time, because that takes seconds.
+# start_mariadb NAME DATABASE [NAME DATABASE]...: starts MariaDB servers with one database each, owned by ddb_user. They
+# are initialized in parallel, because that takes several seconds.
 start_mariadb() {
     local names=() making=() name directory i
     mariadbd=$(PATH=$PATH:/usr/sbin command -v mariadbd || true)
@@ -182,7 +185,7 @@ CREATE USER IF NOT EXISTS ddb_user@'%' IDENTIFIED BY '$password';
 GRANT ALL ON $2.* TO ddb_user@'%';
 END
         chown --reference="$directory" "$directory/init.sql"
-        # shellcheck disable=SC2086 # an account is words
+        # shellcheck disable=SC2086 # the prefix must be split into words
         (cd "$directory" && TMPDIR=$directory ${accounts[$name]} mariadb-install-db --no-defaults --skip-test-db \
             --auth-root-authentication-method=normal --datadir="$directory/data" >"$work/$name.log" 2>&1) &
         names+=("$name") making+=($!)
@@ -196,16 +199,16 @@ END
         fi
         free_port
         port[$name]=$free
-        start_mariadb_again "$name"
+        restart_mariadb "$name"
     done
 }
 
-# start_mariadb_again NAME: on its port and its data.
-start_mariadb_again() {
+# restart_mariadb NAME: starts the server on its existing port and data directory.
+restart_mariadb() {
     local name=$1 directory=$work/$1
-    # A server that starts removes what it finds of others in TMPDIR.
+    # At startup, a server deletes other servers' temporary files in TMPDIR.
     # shellcheck disable=SC2086
-    begin "$name" env TMPDIR="$directory" ${accounts[$name]} "$mariadbd" --no-defaults --bind-address=127.0.0.1 --skip-name-resolve \
+    start_process "$name" env TMPDIR="$directory" ${accounts[$name]} "$mariadbd" --no-defaults --bind-address=127.0.0.1 --skip-name-resolve \
         --datadir="$directory/data" --socket="$directory/socket" --init-file="$directory/init.sql" --port="${port[$name]}" \
         --innodb-log-file-size=64M
     wait_for "$name" query_mariadb "$name" 'SELECT 1'

@@ -1,4 +1,4 @@
--- MariaDB's dialect: each of the four servers has this table before Atoll comes.
+-- MariaDB syntax. This table is created on each of the four servers before Atoll starts.
 CREATE TABLE users (
     id int AUTO_INCREMENT PRIMARY KEY,
     name varchar(100) NOT NULL,

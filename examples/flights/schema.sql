@@ -1,5 +1,5 @@
--- Flights that left New York in 2013. Each airport's flights and weather lie at the airport's own site;
--- what all three need is kept at each of them.
+-- Flights that left New York in 2013. Each airport's flights and weather are stored on its own site. The shared
+-- reference tables are replicated on all three sites.
 
 CREATE SITE ewr ENGINE embedded;
 CREATE SITE jfk ENGINE embedded;

@@ -1,15 +1,17 @@
-# A private cluster for the scripts of this example, which source this file and define `about`, the text of --help.
+# Runs a private cluster for this example's scripts. Each script defines `about`, its --help text, then sources this
+# file.
 #
-# What a script gets beside that of ../servers.sh: start_nodes, at, value, becomes, agree, rest, cut_off, heal, stay; $http.
+# In addition to the definitions of ../servers.sh, it provides $http and the functions start_nodes, at, value,
+# wait_until, wait_for_sync, rest, isolate, heal and stay.
 
 usage() {
     cat <<END
 $about
 
-  $(basename "$0")          keeps the nodes up until Ctrl-C; then it removes everything
-  $(basename "$0") --once   ends at once when it has shown its part
+  $(basename "$0")          runs the nodes until Ctrl-C, then removes everything
+  $(basename "$0") --once   exits after the demonstration
 
-Node 1 has HTTP at port \$HTTP_PORT (8000) of 127.0.0.1; all other ports are any free ones.
+Node 1 serves HTTP on 127.0.0.1:\$HTTP_PORT (default 8000). All other ports are chosen automatically.
 Needs Linux, python3 and curl.
 Runs \$ATOLL, else the newer of target/debug/atoll and target/release/atoll, else atoll in PATH.
 END
@@ -31,22 +33,22 @@ command -v python3 >/dev/null || die "python3 is not installed"
 take_port http1 HTTP_PORT "${HTTP_PORT:-8000}"
 http=http://localhost:${port[http1]}
 
-# Their data is removed, so nodes need not hand anything over, for which the last ones would wait.
+# The data is removed at the end, so the nodes need no orderly handover, which would delay the last ones.
 last_signal=KILL
 
 url_of() { printf 'postgres://atoll@127.0.0.1:%s/atoll' "${port[sql$1]}"; }
 
-# value NODE SQL: the answer, bare.
+# value NODE SQL: prints the query's result without formatting.
 value() { "$atoll" sql --quiet --tuples-only --format unaligned -c "$2" "$(url_of "$1")" </dev/null; }
 
-# at NODE SQL: shows the statement and its answer.
+# at NODE SQL: prints the statement and its result.
 at() {
     say "node $1> $2"
     "$atoll" sql -c "$2" "$(url_of "$1")" </dev/null
 }
 
-# becomes NODE SQL VALUE: waits until that is the answer.
-becomes() {
+# wait_until NODE SQL VALUE: polls until the query returns the value.
+wait_until() {
     local found end=$((SECONDS + 60))
     until found=$(value "$1" "$2" 2>&1) && [[ $found == "$3" ]]; do
         ((SECONDS < end)) || die "after 60 s node $1 answers \"$2\" with \"$found\", not with \"$3\""
@@ -54,50 +56,50 @@ becomes() {
     done
 }
 
-# start_nodes COUNT: they reach each other through relay.py. Their sites are called main, node2, node3 …
+# start_nodes COUNT: starts nodes that connect to each other through relay.py. Their sites are main, node2, node3 …
 start_nodes() {
-    local node name ways=() join=()
+    local node name routes=() join=()
     say "Starting $1 nodes."
     for ((node = 1; node <= $1; node++)); do
         for name in {sql,http,peers,relay}$node; do
             [[ -n ${port[$name]:-} ]] || { free_port && port[$name]=$free; }
         done
-        ways+=("${port[relay$node]}:${port[peers$node]}")
+        routes+=("${port[relay$node]}:${port[peers$node]}")
     done
-    begin relay python3 "$here/relay.py" "$work/cut" "${ways[@]}"
+    start_process relay python3 "$here/relay.py" "$work/cut" "${routes[@]}"
     wait_for relay is_taken "${port[relay$1]}"
     for ((node = 1; node <= $1; node++)); do
-        begin "node$node" "$atoll" serve --node-id "$node" --data "$work/node$node" --log-level warn "${join[@]}" \
+        start_process "node$node" "$atoll" serve --node-id "$node" --data "$work/node$node" --log-level warn "${join[@]}" \
             --sql-addr "127.0.0.1:${port[sql$node]}" --http-addr "127.0.0.1:${port[http$node]}" \
             --cluster-addr "127.0.0.1:${port[peers$node]}" --cluster-advertise "127.0.0.1:${port[relay$node]}"
         wait_for "node$node" value "$node" 'SELECT 1'
-        becomes "$node" 'SELECT count(DISTINCT node) FROM atoll.sites' "$node"
+        wait_until "$node" 'SELECT count(DISTINCT node) FROM atoll.sites' "$node"
         join=(--join "127.0.0.1:${port[relay1]}")
     done
     nodes=$1
 }
 
-# cut_off NODE: from all others, in both directions. Its clients reach it as before.
-cut_off() {
+# isolate NODE: partitions the node from all others, in both directions. Clients can still reach it.
+isolate() {
     say "${process[node$1]} ${port[peers$1]}" >"$work/cut"
-    sleep 0.2 # The relay looks twenty times a second.
+    sleep 0.2 # The relay polls the file every 50 ms.
 }
 
-# heal: returns when all nodes take part again, which VERIFY needs.
+# heal: ends the partition and waits until VERIFY succeeds, which requires all nodes to have rejoined.
 heal() {
     rm "$work/cut"
     wait_for node1 value 1 'VERIFY ALL'
 }
 
-# agree: waits until all copies of leaderless tables have everything.
-agree() {
+# wait_for_sync: waits until all replicas of leaderless tables are in sync.
+wait_for_sync() {
     local node
     for ((node = 1; node <= nodes; node++)); do
-        becomes "$node" 'SELECT bool_and(reachable AND in_sync) FROM atoll.leaderless_copies' t
+        wait_until "$node" 'SELECT bool_and(reachable AND in_sync) FROM atoll.leaderless_copies' t
     done
 }
 
-# rest ARGUMENT...: shows a request and its answer.
+# rest ARGUMENT...: prints an HTTP request and its response.
 rest() {
     say "curl ${*@Q}"
     curl --silent --show-error --fail-with-body --noproxy localhost "$@"
@@ -113,7 +115,7 @@ stay() {
     done
     say "Everything stays up until Ctrl-C."
     while :; do
-        # The number of a node that was killed may become another process's, which must not be ended with this script.
+        # Stop tracking killed nodes. Their PIDs may be reused by processes that this script must not kill.
         for ((node = 1; node <= nodes; node++)); do
             [[ -z ${process[node$node]:-} ]] || kill -0 "${process[node$node]}" 2>/dev/null || unset "process[node$node]"
         done

@@ -1,7 +1,7 @@
-"""The network between the example's nodes, which can be cut without privileges: relay.py FILE LISTEN:TARGET...
+"""A TCP relay that simulates network partitions without privileges. Usage: relay.py FILE LISTEN:TARGET...
 
-Passes on what comes to each port LISTEN to its port TARGET, all on 127.0.0.1. While FILE holds a node's process id and its TARGET, nothing gets to that node or
-away from it. As in a network that is cut, nobody is told: bytes wait, and arrive when it is mended.
+Forwards each LISTEN port to its TARGET port on 127.0.0.1. While FILE contains a node's PID and TARGET port, all traffic
+to and from that node is blocked. As in a real partition, connections are not reset, and data arrives after it heals.
 """
 
 import asyncio
@@ -16,10 +16,10 @@ HOST = "127.0.0.1"
 class Network:
     def __init__(self, file):
         self.file = file
-        self.port = None  # of the node that is cut off
-        self.sockets = set()  # its own
+        self.port = None  # the isolated node's port
+        self.sockets = set()  # the isolated node's sockets
 
-    def look(self):
+    def reload(self):
         try:
             process, port = self.file.read_text().split()
             descriptors = list(Path(f"/proc/{process}/fd").iterdir())
@@ -28,34 +28,34 @@ class Network:
             return
         self.port = int(port)
         for descriptor in descriptors:
-            with contextlib.suppress(OSError):  # closed meanwhile
+            with contextlib.suppress(OSError):  # the descriptor may have been closed
                 self.sockets.add(os.readlink(descriptor))
 
-    async def join(self, target, reader, writer):
+    async def relay(self, target, reader, writer):
         caller = socket_of(writer.get_extra_info("peername")[1], writer.get_extra_info("sockname")[1])
-        self.look()  # The caller's socket is new.
+        self.reload()  # The caller's socket is new.
 
-        async def passage():
+        async def wait_until_connected():
             while self.port == target or caller in self.sockets:
                 await asyncio.sleep(0.05)
 
-        async def carry(source, sink):
+        async def forward(source, sink):
             with contextlib.closing(sink):
                 with contextlib.suppress(OSError):
                     while data := await source.read(1 << 16):
-                        await passage()
+                        await wait_until_connected()
                         sink.write(data)
                         await sink.drain()
-                await passage()
+                await wait_until_connected()
 
         with contextlib.closing(writer), contextlib.suppress(OSError):
-            await passage()
-            answers, questions = await asyncio.open_connection(HOST, target)
-            await asyncio.gather(carry(reader, questions), carry(answers, writer))
+            await wait_until_connected()
+            target_reader, target_writer = await asyncio.open_connection(HOST, target)
+            await asyncio.gather(forward(reader, target_writer), forward(target_reader, writer))
 
 
 def socket_of(source, destination):
-    """What the socket between two ports is called among the descriptors of its process."""
+    """Returns the name that the socket between two ports has in /proc/PID/fd."""
     for line in Path("/proc/net/tcp").read_text().splitlines():
         fields = line.split()
         if fields[1].endswith(f":{source:04X}") and fields[2].endswith(f":{destination:04X}") and fields[9] != "0":
@@ -63,13 +63,13 @@ def socket_of(source, destination):
     return None
 
 
-async def main(file, *ways):
+async def main(file, *routes):
     network = Network(Path(file))
-    for way in ways:
-        listen, target = map(int, way.split(":"))
-        await asyncio.start_server(lambda *ends, target=target: network.join(target, *ends), HOST, listen)
+    for route in routes:
+        listen, target = map(int, route.split(":"))
+        await asyncio.start_server(lambda *ends, target=target: network.relay(target, *ends), HOST, listen)
     while True:
-        network.look()
+        network.reload()
         await asyncio.sleep(0.05)
 
 

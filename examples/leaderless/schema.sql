@@ -1,11 +1,11 @@
--- Increments add up, on whichever side of a cut they are made.
+-- Increments from both sides of a network partition are added together.
 CREATE TABLE carts (user_id text, item text, n counter, PRIMARY KEY (user_id, item)) PARTITION BY HASH (user_id)
   WITH (fragments = 4, replicas = 3, replication = 'leaderless', conflict = 'crdt');
 
--- Of two writes that did not know of each other, both are kept until somebody decides.
+-- Concurrent writes are both kept as siblings until a client resolves the conflict.
 CREATE TABLE notes (id int PRIMARY KEY, body text) WITH (fragments = 1, replicas = 3, replication = 'leaderless', conflict = 'vector');
 
--- The later write wins. This is the table of requests under /data and /cluster/actions that name none.
+-- The last write wins. This is the default table for requests under /data and /cluster/actions.
 CREATE TABLE records (partition_key text, clustering_key text, value text, color text, PRIMARY KEY (partition_key, clustering_key))
   PARTITION BY RANGE (partition_key) WITH (sites = 'main, node2, node3', replication = 'leaderless', conflict = 'lww');
 CREATE TABLE records_0 PARTITION OF records FOR VALUES FROM (MINVALUE) TO ('m') WITH (sites = 'main, node2, node3');

@@ -24,7 +24,7 @@ x-atoll: &atoll
     secrets: {condition: service_completed_successfully}
 
 x-node-environment: &node-environment
-  # A node whose join list includes itself never founds a cluster. The service `init` does that, once.
+  # A node whose join list includes itself never creates a cluster. The `init` service does that once.
   ATOLL_JOIN: node1:7433,node2:7433,node3:7433
   ATOLL_CLUSTER_ELECTION: bully
   ATOLL_CLUSTER_ADDR: 0.0.0.0:7433
@@ -101,7 +101,8 @@ services:
     volumes: ["node3:/var/lib/atoll", "secrets:/run/secrets:ro"]
     ports: ["127.0.0.1:5003:5433"]
 
-  # Founds the cluster if there is none. The nodes are not healthy before that, so it waits only for their start.
+  # Initializes the cluster if necessary. The nodes are not healthy until then, so this service waits only for them to
+  # start.
   init:
     <<: *atoll
     command: [init]

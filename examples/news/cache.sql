@@ -1,4 +1,4 @@
--- For how long answers are kept, by the class of data that they read. A write ends them at once.
+-- Result cache TTLs for each class of data. A write invalidates the affected results immediately.
 ALTER TABLE popular_rank SET (cache_ttl = '10 min');
 ALTER TABLE articles SET (cache_ttl = '10 min');
 ALTER TABLE users SET (cache_ttl = '5 min');

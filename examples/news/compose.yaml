@@ -2,7 +2,7 @@
 services:
   beijing: &postgres
     image: postgres:15
-    # What a commit over both needs; PostgreSQL's default is 0.
+    # Required for two-phase commit. PostgreSQL's default is 0.
     command: postgres -c max_prepared_transactions=100
     environment: &environment
       POSTGRES_USER: ddbs

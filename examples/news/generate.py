@@ -47,7 +47,7 @@ class Random(random.Random):
 
 
 def timestamp(periods: float) -> str:
-    """Formats the moment that many periods after the first day."""
+    """Formats the timestamp that is the given number of periods after the first day."""
     return (FIRST_DAY + PERIOD * periods).isoformat(" ", "seconds")
 
 

@@ -1,10 +1,10 @@
--- What people do comes as events, and is worked on in their order.
--- `atoll up --site bus=kafka://localhost:9092` has them at Kafka.
+-- User actions arrive as events and are processed in order.
+-- `atoll up --site bus=kafka://localhost:9092` stores them in Kafka.
 CREATE SITE bus;
 CREATE TOPIC events (kind text NOT NULL, user_id varchar(255) NOT NULL, post_id uuid, content text)
     WITH (retention = '7 days') TABLESPACE bus;
 
--- Three shards. `atoll up --site shard0=postgres://…` has one at a database server.
+-- Three shards. `atoll up --site shard0=postgres://…` stores one in an external database.
 CREATE SITE shard0;
 CREATE SITE shard1;
 CREATE SITE shard2;
@@ -17,7 +17,7 @@ CREATE TABLE posts (
 ) PARTITION BY HASH (id) WITH (fragments = 3, sites = 'shard0, shard1, shard2');
 CREATE INDEX ON posts (user_id);
 
--- What is said of a post lies where the post lies.
+-- Comments are co-located with their post.
 CREATE TABLE comments (
     id uuid,
     post_id uuid NOT NULL REFERENCES posts,
@@ -34,7 +34,7 @@ CREATE TABLE likes (
     PRIMARY KEY (post_id, user_id)
 ) WITH (colocate_with = 'posts', colocate_on = 'post_id');
 
--- One consumer for all, as a comment needs its post.
+-- A single consumer handles all event types, because a comment must be applied after its post.
 CREATE CONSUMER shards ON events AS $$
     INSERT INTO posts SELECT event_id, user_id, content, event_at FROM events WHERE kind = 'post';
     INSERT INTO comments SELECT event_id, post_id, user_id, content, event_at FROM events WHERE kind = 'comment';

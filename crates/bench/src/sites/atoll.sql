@@ -1,4 +1,4 @@
--- Atoll over them: the tables are adopted.
+-- Atoll over the two servers, adopting their existing tables.
 CREATE SITE a ENGINE postgres OPTIONS (url ':a');
 CREATE SITE b ENGINE postgres OPTIONS (url ':b');
 CREATE TABLE users (

@@ -1,4 +1,4 @@
--- The tables at each of the two servers.
+-- The tables on each of the two servers.
 CREATE TABLE users (
     uid text PRIMARY KEY, name text, gender text, email text, phone text, dept text, grade text, language text,
     region text NOT NULL, role text, prefer_tags text, obtained_credits int, created timestamp);

@@ -1,4 +1,5 @@
--- The transaction of pgbench, with accounts as TPC-B's standard chooses them: 85 of 100 are of the teller's branch, the others of another one.
+-- The pgbench transaction, with accounts chosen as TPC-B specifies: 85% belong to the teller's branch, the rest to
+-- another branch.
 \set tid random(1, 10 * :scale)
 \set bid (:tid - 1) / 10 + 1
 \set abid :bid

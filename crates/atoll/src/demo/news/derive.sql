@@ -1,6 +1,6 @@
--- What is computed from the readings, and again each minute in which there were new ones.
+-- Materialized views over the reads table. They are refreshed every minute if there are new reads.
 
--- counts: how often each article was read, and by how many people; a full copy at both sites
+-- counts: reads and distinct readers per article, replicated on both sites
 CREATE MATERIALIZED VIEW be_read
     WITH (sites = 'beijing, hongkong', replication = 'all', on_replica_down = 'catch_up', refresh = '1 min') AS
 SELECT aid, count(*) AS read_num, count(DISTINCT uid) AS reader_num,
@@ -8,7 +8,7 @@ SELECT aid, count(*) AS read_num, count(DISTINCT uid) AS reader_num,
        count(CASE WHEN share THEN 1 END) AS share_num, max(read_at) AS last_read
 FROM reads GROUP BY aid;
 
--- ranks: the five articles read most in each period
+-- ranks: the five most-read articles of each period
 CREATE MATERIALIZED VIEW popular_rank PARTITION BY LIST (granularity)
     WITH (on_replica_down = 'catch_up', refresh = '1 min') AS
 SELECT granularity, period, rank, aid, read_num
@@ -20,10 +20,10 @@ FROM (SELECT granularity, period, aid, read_num,
 WHERE rank <= 5
 WITH NO DATA;
 
--- daily ranks: at one site
+-- daily ranks: stored on one site
 CREATE TABLE popular_daily PARTITION OF popular_rank FOR VALUES IN ('daily') TABLESPACE beijing;
 
--- longer ranks: weekly and monthly ones at the other
+-- longer ranks: weekly and monthly ranks, stored on the other site
 CREATE TABLE popular_longer PARTITION OF popular_rank FOR VALUES IN ('weekly', 'monthly') TABLESPACE hongkong;
 
 -- ranking: computes the ranks

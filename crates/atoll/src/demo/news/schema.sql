@@ -1,5 +1,5 @@
--- A news platform over two cities. Users live at the site of their region, what they read lies beside them,
--- science is kept in both cities, and the counts that everybody asks for are kept everywhere.
+-- A news platform in two cities. Users are stored on the site of their region, and their reads are co-located with
+-- them. Science articles and the frequently queried read counts are replicated on both sites.
 
 CREATE SITE beijing ENGINE embedded;
 CREATE SITE hongkong ENGINE embedded;
@@ -23,7 +23,7 @@ CREATE TABLE users (
 CREATE TABLE users_bj PARTITION OF users FOR VALUES IN ('Beijing') TABLESPACE beijing;
 CREATE TABLE users_hk PARTITION OF users FOR VALUES IN ('Hong Kong') TABLESPACE hongkong;
 
--- Science at both sites, technology at one.
+-- Science articles are replicated on both sites. Technology articles are stored on one.
 CREATE TABLE articles (
     aid text PRIMARY KEY,
     title text NOT NULL,
@@ -41,7 +41,7 @@ CREATE TABLE articles_science PARTITION OF articles FOR VALUES IN ('science')
     WITH (sites = 'beijing, hongkong', replication = 'all');
 CREATE TABLE articles_technology PARTITION OF articles FOR VALUES IN ('technology') TABLESPACE hongkong;
 
--- Derived fragments: each reading lies at the site of its reader.
+-- Derived fragmentation: each read is stored on the same site as its user.
 CREATE TABLE reads (
     rid bigint PRIMARY KEY,
     uid text NOT NULL,
