@@ -1,4 +1,5 @@
-"""What librdkafka's mock cluster cannot show: SASL and transactions, by a fake broker. Usage: broker_test.py PORT_OF_ATOLL_SQL"""
+"""Tests SASL and transactions with a fake broker, because librdkafka's mock cluster lacks them. Usage: broker_test.py
+PORT_OF_ATOLL_SQL"""
 import io
 import socketserver
 import sys
@@ -9,14 +10,15 @@ from struct import calcsize, pack, unpack
 import psycopg
 
 FETCH, OFFSETS, METADATA, HANDSHAKE, VERSIONS, AUTHENTICATE = 1, 2, 3, 17, 18, 36
-# Produce (0) is never asked for, but without it the library does not believe in batches of format 2.
+# Produce (0) is never requested, but librdkafka enables record batch format 2 only if it is advertised.
 APIS = [(0, 3, 3), (FETCH, 4, 4), (OFFSETS, 2, 2), (METADATA, 1, 1), (HANDSHAKE, 0, 1), (VERSIONS, 0, 3), (AUTHENTICATE, 0, 0)]
-# The one partition: a batch for each offset; (producer, first, last) of aborted transactions; first offsets of open ones.
+# The single partition: one batch per offset, (producer, first, last) of each aborted transaction, and the first offset
+# of each open transaction.
 log, aborted, undecided, lock = [], [], {}, threading.RLock()
 
 def string(text): return pack(">h", len(text)) + text
 def array(items): return pack(">i", len(items)) + b"".join(items)
-def short(data): return bytes([2 * len(data)]) + data  # A varint of one byte: up to 63.
+def short(data): return bytes([2 * len(data)]) + data  # The length is a one-byte varint, so at most 63.
 
 def crc32c(data):
     crc = 0xFFFFFFFF
@@ -58,12 +60,12 @@ class Broker(socketserver.StreamRequestHandler):
                     return
                 time.sleep(0.02 if api == FETCH else 0)
                 with lock:
-                    answer = self.answer(api)
-                self.wfile.write(pack(">ii", len(answer) + 4, number) + answer)
+                    response = self.respond(api)
+                self.wfile.write(pack(">ii", len(response) + 4, number) + response)
         except ConnectionError:
             pass
 
-    def answer(self, api):
+    def respond(self, api):
         stable, node = min(undecided.values(), default=len(log)), pack(">i", 1)
         if api == VERSIONS:
             return pack(">hb", 0, len(APIS) + 1) + b"".join(pack(">hhhx", *one) for one in APIS) + bytes(5)
@@ -81,7 +83,7 @@ class Broker(socketserver.StreamRequestHandler):
         if api == OFFSETS:
             found = pack(">qq", -1, 0 if at == -2 else limit)
         else:
-            batches = b"".join(log[at:limit][:3])  # Few, so that transactions lie across fetches.
+            batches = b"".join(log[at:limit][:3])  # Few, so that transactions span fetches.
             undone = [pack(">qq", producer, first) for producer, first, last in aborted if committed and last >= at > first - 3]
             found = pack(">qq", len(log), stable) + array(undone) + pack(">i", len(batches)) + batches
         return bytes(4) + array([string(topic) + array([bytes(6) + found])])
@@ -96,42 +98,43 @@ def main(db, address):
     def column(sql): return [row[0] for row in db.execute(sql)]
     def log_in(password): db.execute(f"ALTER SITE fake OPTIONS (SET url 'kafka://ann:{password}@{address}')")
 
-    def becomes(sql, expected):
+    def wait_until(sql, expected):
         deadline = time.monotonic() + 30
         while (found := column(sql)) != expected:
             assert time.monotonic() < deadline, (sql, found, expected)
             time.sleep(0.1)
 
-    def has(numbers, offset):
-        becomes("SELECT next_offset FROM atoll.waiting_faked", [offset])
-        becomes("SELECT waiting = 0 AND rejected = 0 AND last_error IS NULL FROM atoll.consumers WHERE name = 'faked'", [True])
+    def expect_consumed(numbers, offset):
+        wait_until("SELECT next_offset FROM atoll.waiting_faked", [offset])
+        wait_until("SELECT waiting = 0 AND rejected = 0 AND last_error IS NULL FROM atoll.consumers WHERE name = 'faked'", [True])
         for table in "fake_events", "fake_rows":
             assert (found := column(f"SELECT n FROM {table} ORDER BY n")) == numbers, (table, found)
 
     db.execute(f"CREATE SITE fake ENGINE kafka OPTIONS (url 'kafka://ann:right%40secret@{address}')")
     db.execute("CREATE TOPIC fake_events (n int) TABLESPACE fake")
     db.execute("CREATE TABLE fake_rows (n int)")
-    # Negative numbers are aborted: between others' records, by a producer that commits later, and at the very end.
+    # Negative numbers are aborted: between other producers' records, by a producer that later commits, and at the end
+    # of the log.
     send(1), send(-1, 7), send(2, 8), send(-2, 7), end(7, False), end(8, True)
     send(3, 7), end(7, True), send(-3, 8), end(8, False)
     db.execute("CREATE CONSUMER faked ON fake_events AS INSERT INTO fake_rows SELECT n FROM fake_events")
-    has([1, 2, 3], 10)
-    # An open transaction holds back what lies behind it.
+    expect_consumed([1, 2, 3], 10)
+    # An open transaction blocks the records after it.
     send(-4, 7), send(4)
-    has([1, 2, 3], 10)
+    expect_consumed([1, 2, 3], 10)
     end(7, False)
-    has([1, 2, 3, 4], 13)
-    # A wrong password is named and not repeated, and loses nothing.
+    expect_consumed([1, 2, 3, 4], 13)
+    # A wrong password is reported without being echoed, and no events are lost.
     log_in("wrong-secret")
     try:
         db.execute("INSERT INTO fake_events (n) VALUES (0)")
         raise AssertionError("a wrong password was taken")
     except psycopg.errors.InvalidPassword as error:
         assert "Invalid username or password" in str(error) and "secret" not in str(error), error
-    becomes("SELECT last_error ~ 'Invalid username' AND last_error !~ 'secret' FROM atoll.consumers WHERE name = 'faked'", [True])
+    wait_until("SELECT last_error ~ 'Invalid username' AND last_error !~ 'secret' FROM atoll.consumers WHERE name = 'faked'", [True])
     send(5)
     log_in("right%40secret")
-    has([1, 2, 3, 4, 5], 14)
+    expect_consumed([1, 2, 3, 4, 5], 14)
     for made in "CONSUMER faked", "TOPIC fake_events", "TABLE fake_rows", "SITE fake":
         db.execute(f"DROP {made}")
     print("ok")

@@ -1,4 +1,4 @@
-"""The log at a collector that is busy at first. OTLP is read by its makers' own definitions.
+"""Tests log export to a collector that is initially busy. OTLP is decoded with the official definitions.
 
     python logs_test.py PROGRAM
 """

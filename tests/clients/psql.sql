@@ -1,4 +1,4 @@
--- What psql asks the catalogs for; the test looks for words in the output.
+-- psql's catalog queries. The test searches the output for expected words.
 \set ON_ERROR_STOP on
 \pset pager off
 CREATE TABLE ps_users (id serial PRIMARY KEY, name varchar(30) NOT NULL DEFAULT 'nobody', score numeric(6,2) CHECK (score >= 0), at timestamptz);

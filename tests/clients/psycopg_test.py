@@ -43,7 +43,7 @@ for binary in (False, True):
             for name, e, f in zip((c.name for c in cur.description), expected, found):
                 assert e == f, f"binary={binary} column {name}: {e!r} became {f!r}"
 
-# Prepared statements, executed so often that psycopg names them.
+# Prepared statements, executed often enough that psycopg names them.
 for i in range(12):
     got = conn.execute("SELECT t, id + %s FROM py_types WHERE id = %s", (i, 1), prepare=True).fetchone()
     assert got == (rows[0][6], 1 + i), got
@@ -93,13 +93,13 @@ for sql, error in [
         continue
     raise AssertionError(f"{sql}: no {error.__name__}")
 
-# A server-side cursor reads in pieces.
+# A server-side cursor fetches in batches.
 with conn.transaction(), conn.cursor(name="pieces") as cur:
     cur.execute("SELECT id FROM py_types WHERE id BETWEEN 100 AND 149 ORDER BY id")
     assert [r[0] for r in cur.fetchmany(10)] == list(range(100, 110))
     assert len(cur.fetchall()) == 40
 
-# COPY, both ways.
+# COPY in both directions.
 conn.execute("DROP TABLE IF EXISTS py_copy")
 conn.execute("CREATE TABLE py_copy (id int PRIMARY KEY, t text, f float8)")
 with conn.cursor() as cur:
@@ -123,7 +123,7 @@ with conn.cursor() as cur:
         pass
     assert conn.execute("SELECT count(*) FROM py_copy WHERE id >= 6000").fetchone() == (0,)
 
-# A query is cancelled.
+# Query cancellation.
 import threading
 
 timer = threading.Timer(0.5, conn.cancel)

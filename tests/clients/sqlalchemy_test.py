@@ -36,7 +36,7 @@ class Book(Base):
 
 Base.metadata.drop_all(engine)
 Base.metadata.create_all(engine)
-# Once more: everything is seen to be there.
+# The second call must detect that all tables exist.
 Base.metadata.create_all(engine)
 
 with Session(engine) as session:
